@@ -16,6 +16,7 @@ namespace {
 // A combination of attributes that few samples have may identify them, and so gets no component of its own.
 constexpr int64_t kMinComponentSamples = 5, kMaxCombinations = 256, kMaxComponents = 1 << 16;
 
+/// Returns the rows at `indices` of the row-major matrix `all`, which has `count` rows.
 template <class T>
 std::vector<T> rows_at(const std::vector<T>& all, std::span<const int32_t> indices, int64_t count) {
   const int64_t size = std::ssize(all) / count;
@@ -25,6 +26,7 @@ std::vector<T> rows_at(const std::vector<T>& all, std::span<const int32_t> indic
   return rows;
 }
 
+/// Computes the type, mean, standard deviation and range of attribute number `index` over all samples.
 AnnotationInfo::Attribute describe_attribute(const Annotations& annotations, size_t index) {
   const size_t step = annotations.attribute_names.size();
   const auto count = static_cast<double>(annotations.attributes.size() / step);
@@ -51,8 +53,9 @@ std::vector<int32_t> detail::number_groups(const std::vector<uint64_t>& keys) {
   std::vector<int32_t> groups;
   int32_t next = 0;
   for (const uint64_t key : keys) {
-    groups.push_back(key == 0 ? next : numbers.try_emplace(key, next).first->second);
-    next += groups.back() == next;
+    const int32_t group = key == 0 ? next : numbers.try_emplace(key, next).first->second;
+    groups.push_back(group);
+    if (group == next) ++next;
   }
   return groups;
 }
@@ -68,8 +71,10 @@ Annotations Annotations::subset(std::span<const int32_t> indices, int64_t count)
   if (masks) {
     const int64_t area = std::ssize(*masks) / count;
     part.masks = std::make_shared<SampleBuffer>(indices.size() * area);
-    for (uint8_t* to = part.masks->data(); const int64_t i : indices) to = std::copy_n(&(*masks)[i * area], area, to);
+    uint8_t* to = part.masks->data();
+    for (const int64_t i : indices) to = std::copy_n(&(*masks)[i * area], area, to);
   }
+  // The keys are shifted by one, because number_groups() reads 0 as "no group".
   std::vector<uint64_t> keys;
   for (const int32_t group : rows_at(groups, indices, count)) keys.push_back(uint64_t{1} + group);
   part.groups = detail::number_groups(keys);
@@ -97,6 +102,7 @@ AnnotationInfo AnnotationInfo::of(const Annotations& annotations, const std::vec
   if (A == 0) return info;
   for (size_t a = 0; a < A; ++a) info.attributes.push_back(describe_attribute(annotations, a));
 
+  // Group the samples by their class and their combination of binary attributes.
   std::map<std::pair<int32_t, std::vector<bool>>, std::vector<size_t>> by_combination;
   for (size_t i = 0; i * A < annotations.attributes.size(); ++i) {
     std::vector<bool> present;
@@ -104,6 +110,7 @@ AnnotationInfo AnnotationInfo::of(const Annotations& annotations, const std::vec
       present.push_back(!info.attributes[a].is_number && annotations.attributes[i * A + a]);
     by_combination[{labels.empty() ? 0 : labels[i], present}].push_back(i);
   }
+  // Each frequent combination becomes a component. The rare ones, which could identify people, are pooled by class.
   std::vector<std::vector<size_t>> parts;
   for (auto& [combination, samples] : by_combination) parts.push_back(std::move(samples));
   std::ranges::stable_sort(parts, std::greater<>(), [](const auto& samples) { return samples.size(); });
@@ -116,7 +123,7 @@ AnnotationInfo AnnotationInfo::of(const Annotations& annotations, const std::vec
 
   for (const std::vector<size_t>& samples : parts) {
     Component& component = info.components.emplace_back(
-        Component{labels.empty() ? 0 : labels[samples.front()], static_cast<double>(samples.size())});
+        Component{.label = labels.empty() ? 0 : labels[samples.front()], .count = static_cast<double>(samples.size())});
     for (size_t a = 0; a < A; ++a) {
       double sum = 0;
       for (const size_t i : samples) sum += annotations.attributes[i * A + a];
@@ -129,19 +136,20 @@ AnnotationInfo AnnotationInfo::of(const Annotations& annotations, const std::vec
 
 std::string AnnotationInfo::to_json() const {
   if (mask_values.empty() && attributes.empty()) return "";
-  nlohmann::json described = nlohmann::json::array(), mixture = described;
-  for (const Attribute& one : attributes) {
-    described.push_back({{"name", one.name},
-                         {"is_number", one.is_number},
-                         {"mean", one.mean},
-                         {"deviation", one.deviation},
-                         {"low", one.low},
-                         {"high", one.high}});
-    if (one.is_integer) described.back()["is_integer"] = true;
+  nlohmann::json described = nlohmann::json::array();
+  nlohmann::json mixture = nlohmann::json::array();
+  for (const Attribute& attribute : attributes) {
+    described.push_back({{"name", attribute.name},
+                         {"is_number", attribute.is_number},
+                         {"mean", attribute.mean},
+                         {"deviation", attribute.deviation},
+                         {"low", attribute.low},
+                         {"high", attribute.high}});
+    if (attribute.is_integer) described.back()["is_integer"] = true;
   }
-  for (const Component& one : components) {
-    mixture.push_back({{"label", one.label}, {"count", one.count}, {"means", one.means}});
-    if (!one.deviations.empty()) mixture.back()["deviations"] = one.deviations;
+  for (const Component& component : components) {
+    mixture.push_back({{"label", component.label}, {"count", component.count}, {"means", component.means}});
+    if (!component.deviations.empty()) mixture.back()["deviations"] = component.deviations;
   }
   return json_text({{"mask_values", mask_values}, {"attributes", described}, {"components", mixture}});
 }
@@ -150,30 +158,31 @@ AnnotationInfo AnnotationInfo::from_json(const std::string& text, const std::str
   AnnotationInfo info;
   if (text.empty()) return info;
   const UntrustedJson json = UntrustedJson::parse(text, "the annotations in " + source);
+  // The mask values must begin with 0 and ascend.
   for (const UntrustedJson& value : json.at("mask_values").list(0, kMaxMaskClasses)) {
     const int64_t lowest = info.mask_values.empty() ? 0 : info.mask_values.back() + 1;
     info.mask_values.push_back(static_cast<uint8_t>(value.integer(lowest, lowest == 0 ? 0 : 255)));
   }
   std::set<std::string> names;
-  for (const UntrustedJson& one : json.at("attributes").list(0, kMaxAttributes)) {
-    Attribute attribute{.name = one_line(one.at("name").text(255)), .is_number = one.at("is_number").flag()};
-    if (!names.insert(attribute.name).second) one.at("name").reject("a name that no other attribute has");
+  for (const UntrustedJson& entry : json.at("attributes").list(0, kMaxAttributes)) {
+    Attribute attribute{.name = one_line(entry.at("name").text(255)), .is_number = entry.at("is_number").flag()};
+    if (!names.insert(attribute.name).second) entry.at("name").reject("a name that no other attribute has");
     const double limit = attribute.is_number ? FLT_MAX : 1;
-    attribute.low = one.at("low").number(-limit, limit);
-    attribute.high = one.at("high").number(attribute.low, limit);
-    attribute.mean = one.at("mean").number(-2 * limit, 2 * limit);
-    attribute.deviation = one.at("deviation").number(0, 2 * limit);
-    attribute.is_integer = one.contains("is_integer") && one.at("is_integer").flag();
+    attribute.low = entry.at("low").number(-limit, limit);
+    attribute.high = entry.at("high").number(attribute.low, limit);
+    attribute.mean = entry.at("mean").number(-2 * limit, 2 * limit);
+    attribute.deviation = entry.at("deviation").number(0, 2 * limit);
+    attribute.is_integer = entry.contains("is_integer") && entry.at("is_integer").flag();
     info.attributes.push_back(std::move(attribute));
   }
   const int64_t A = std::ssize(info.attributes);
-  for (const UntrustedJson& one : json.at("components").list(A > 0, A > 0 ? kMaxComponents : 0)) {
-    Component& component = info.components.emplace_back(
-        Component{static_cast<int32_t>(one.at("label").integer(0, INT32_MAX)), one.at("count").number(1e-12, 1e12)});
-    for (const UntrustedJson& mean : one.at("means").list(A))
+  for (const UntrustedJson& entry : json.at("components").list(A > 0, A > 0 ? kMaxComponents : 0)) {
+    Component& component = info.components.emplace_back(Component{
+        static_cast<int32_t>(entry.at("label").integer(0, INT32_MAX)), entry.at("count").number(1e-12, 1e12)});
+    for (const UntrustedJson& mean : entry.at("means").list(A))
       component.means.push_back(mean.number(-2.0 * FLT_MAX, 2.0 * FLT_MAX));
-    if (!one.contains("deviations")) continue;
-    for (const UntrustedJson& deviation : one.at("deviations").list(A))
+    if (!entry.contains("deviations")) continue;
+    for (const UntrustedJson& deviation : entry.at("deviations").list(A))
       component.deviations.push_back(deviation.number(0, 2.0 * FLT_MAX));
   }
   return info;
@@ -191,35 +200,44 @@ std::vector<std::string> AnnotationInfo::attribute_names() const {
 
 std::vector<float> AnnotationInfo::draw(int32_t label, const std::map<int64_t, double>& fixed,
                                         HostRandom random) const {
-  // If no component fits, one of another class is closer than one that contradicts an attribute.
+  // Log-probability penalties. If no component fits, another class is better than a contradicted attribute.
   constexpr double kOtherClass = -20, kContradiction = -50;
-  std::vector<double> weights;  // logarithms, and then cumulative
+  // Choose a component with a probability proportional to its size times its likelihood of the fixed attributes.
+  std::vector<double> weights;  // first log-probabilities, then the unnormalized cumulative distribution
   double total = 0;
   for (const Component& component : components) {
     total += component.count;
     double& weight = weights.emplace_back(std::log(component.count));
     if (label >= 0 && label != component.label) weight += kOtherClass;
-    for (const auto& [a, value] : fixed)
-      if (const double chance = 1 - std::abs(value - component.means[a]); !attributes[a].is_number)
-        weight += chance > 0 ? std::log(chance) : kContradiction;
+    for (const auto& [a, value] : fixed) {
+      if (attributes[a].is_number) continue;
+      const double chance = 1 - std::abs(value - component.means[a]);
+      weight += chance > 0 ? std::log(chance) : kContradiction;
+    }
   }
   const double largest = std::ranges::max(weights);
-  for (double sum = 0; double& weight : weights) weight = sum += std::exp(weight - largest);
+  double cumulative = 0;
+  for (double& weight : weights) {
+    cumulative += std::exp(weight - largest);
+    weight = cumulative;
+  }
   const Component& chosen =
       components[std::ranges::lower_bound(weights, random.uniform() * weights.back()) - weights.begin()];
 
+  // Draw numbers from a clipped Gaussian, and binary attributes from a Bernoulli distribution.
   std::vector<float> values;
   for (int64_t a = 0; a < std::ssize(attributes); ++a) {
     const Attribute& attribute = attributes[a];
     double value = 0;
     if (attribute.is_number) {
-      double variance = std::pow(attribute.deviation, 2);  // within a component
-      for (const Component& one : components)
-        variance -= one.count / total * std::pow(one.means[a] - attribute.mean, 2);
+      // The variance within a component is the total variance minus the variance between the components.
+      double variance = std::pow(attribute.deviation, 2);
+      for (const Component& component : components)
+        variance -= component.count / total * std::pow(component.means[a] - attribute.mean, 2);
       if (a < std::ssize(chosen.deviations)) variance = std::pow(chosen.deviations[a], 2);
       value = std::clamp(chosen.means[a] + std::sqrt(std::max(0.0, variance)) * random.normal(), attribute.low,
                          attribute.high);
-      if (attribute.is_integer) value = std::round(value) + 0.;  // never -0
+      if (attribute.is_integer) value = std::round(value) + 0.;  // Adding 0 turns -0 into 0.
     } else {
       value = random.uniform() < chosen.means[a];
     }

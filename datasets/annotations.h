@@ -21,16 +21,16 @@ constexpr uint8_t kIgnoredPixel = 255;
 /// Limits the number of attributes of a sample.
 constexpr int64_t kMaxAttributes = 256;
 
-/// Holds what a set of `count` samples has beside its images and labels. Every part is optional. Copies share the
-/// masks.
+/// Holds the optional masks, attributes, groups, soft labels and sites of `count` samples. A is the number of
+/// attributes, and K that of classes. Copies share the masks.
 struct Annotations {
   std::shared_ptr<SampleBuffer> masks;       ///< [count, height, width], each one of `mask_values`, or ignored
   std::vector<uint8_t> mask_values;          ///< ascending, beginning with the background, 0
   std::vector<float> attributes;             ///< [count, A]: numbers in their own units, or 0 and 1
   std::vector<std::string> attribute_names;  ///< [A]
   std::vector<int32_t> groups;               ///< [count], such as patients, numbered as they first occur
-  /// Is true if `groups` follow from paths, volumes, flips or crops, and not for all samples from a column or an array
-  /// of patients, or from DICOM's PatientID. Such groups are good enough only for splits.
+  /// Is true if some `groups` were inferred from paths, volumes, flips or crops, instead of being stated by a column,
+  /// an array or DICOM's PatientID. Inferred groups are used only to split the data.
   bool groups_are_guessed = false;
   std::vector<float> soft_labels = {};  ///< [count, K]: a teacher's probabilities of the classes
   std::vector<int32_t> sites = {};      ///< [count], indices into `site_names`
@@ -51,7 +51,7 @@ std::vector<int32_t> number_groups(const std::vector<uint64_t>& keys);
 
 }  // namespace detail
 
-/// Describes the masks and the attributes of a dataset, without any one sample.
+/// Summarizes the masks and the A attributes of a dataset. It holds statistics, and no per-sample data.
 struct AnnotationInfo {
   /// Describes the values of one attribute.
   struct Attribute {
@@ -67,12 +67,13 @@ struct AnnotationInfo {
     /// Returns a value as the networks get it: a number is standardized, and 0 and 1 become -1 and 1.
     float normalize(double value) const;
   };
-  /// Describes the samples of one class that agree in their binary attributes, or all of its rare combinations.
+  /// Describes one component of the attributes' mixture model: the samples of a class that have the same binary
+  /// attributes. The rare combinations of a class share one component.
   struct Component {
     int32_t label = 0;
     double count = 0;                     ///< number of samples
-    std::vector<double> means;            ///< [A]
-    std::vector<double> deviations = {};  ///< [A]; empty: those that all components have on average
+    std::vector<double> means;            ///< mean of each attribute
+    std::vector<double> deviations = {};  ///< standard deviation of each attribute; empty: pooled over all components
 
     bool operator==(const Component&) const = default;
   };
@@ -94,8 +95,8 @@ struct AnnotationInfo {
   int64_t mask_channels() const;
   /// Returns the names of the attributes.
   std::vector<std::string> attribute_names() const;
-  /// Draws the attributes [A] of a sample of class `label`, or of any class if that is negative. Those in `fixed`, by
-  /// index, get their value, and the others are drawn as they occur together with these.
+  /// Draws the attribute values for one sample of class `label`, or of any class if `label` is negative. `fixed` maps
+  /// the indices of some attributes to given values; the others are drawn conditioned on the binary ones among these.
   std::vector<float> draw(int32_t label, const std::map<int64_t, double>& fixed, HostRandom random) const;
 };
 

@@ -32,7 +32,8 @@ std::string without_padding(std::string number) {
   if (number.find('.') != number.npos) number.erase(number.find_last_not_of('0') + 1);
   if (number.ends_with('.')) number.pop_back();
   number.erase(0, number.find_first_not_of('0'));
-  return number.empty() ? "0" : negative ? "-" + number : number;
+  if (number.empty()) return "0";
+  return negative ? "-" + number : number;
 }
 
 /// Works like name_key(), but also equates common Cyrillic letters with the Latin ones that they resemble in either
@@ -47,7 +48,7 @@ std::string appearance_key(std::string_view name) {
   if (key == "true" || key == "false") return key == "true" ? "1" : "0";
   if (is_ascii(key)) return key;
   for (const auto& [other, latin] : kLatin)
-    for (size_t at; (at = key.find(other)) != key.npos;) key.replace(at, other.size(), 1, latin);
+    for (size_t at = key.find(other); at != key.npos; at = key.find(other)) key.replace(at, other.size(), 1, latin);
   return name_key(key);
 }
 
@@ -68,6 +69,7 @@ std::string name_key(std::string_view name) {
   const std::string text =
       is_ascii(name) ? ascii_lower(name)
                      : composed(utf8_text(std::string(name)), UTF8PROC_COMPAT | UTF8PROC_CASEFOLD | UTF8PROC_IGNORE);
+  // Replace each run of spaces, underscores and inner hyphens by a single space.
   std::string key;
   for (size_t i = 0; i < text.size(); ++i) {
     const bool is_hyphen = text[i] == '-' && !key.empty() && i + 1 < text.size();  // not a sign, as in -1 and HER2-
@@ -120,6 +122,7 @@ Findings class_warnings(const std::vector<std::string>& names) {
         {Finding::kDoubtfulLabels,
          fmt::format("labels such as {} look like lists, but each combination is trained as a class of its own",
                      quoted_names({lists.front()}))});
+  // Many numeric classes with large values suggest a quantity, such as an age.
   if (names.size() > 20 && std::ranges::all_of(names, is_numeric_class) &&
       parse_double(names.back()) > std::ssize(names))
     warnings.push_back(
@@ -133,15 +136,16 @@ std::string class_difference(const std::vector<std::string>& one, const std::str
                              const std::vector<std::string>& other, const std::string& other_place,
                              bool subset_is_fine) {
   std::vector<std::string> texts;
-  const auto add = [&](const auto& names, const std::string& place, const auto& others) {
+  const auto note_extra_classes = [&](const auto& names, const std::string& place, const auto& others) {
     std::set<std::string> known;
     for (const std::string& name : others) known.insert(utf8_text(name));
-    std::vector<std::string> own = names;
-    std::erase_if(own, [&](const std::string& name) { return known.contains(utf8_text(name)); });
-    if (!own.empty()) texts.push_back(fmt::format("only {} has {}", place, quoted_names(own)));
+    std::vector<std::string> missing_in_others = names;
+    std::erase_if(missing_in_others, [&](const std::string& name) { return known.contains(utf8_text(name)); });
+    if (!missing_in_others.empty())
+      texts.push_back(fmt::format("only {} has {}", place, quoted_names(missing_in_others)));
   };
-  add(one, one_place, other);
-  add(other, other_place, one);
+  note_extra_classes(one, one_place, other);
+  note_extra_classes(other, other_place, one);
   if (one.empty() || other.empty() || texts.size() < (subset_is_fine ? 2u : 1u)) return {};
   return fmt::format(
       "the classes of {} and {} differ: {}; classes are matched by name, so rename those that are the same", one_place,

@@ -19,16 +19,17 @@ std::string normalized_name(std::string_view name);
 /// between words, or the zeros that pad a number.
 std::string name_key(std::string_view name);
 
-/// Returns the pairs of `names` that have the same name_key() or are easily confused, each as text for a message. The
-/// two cases of a single letter are not a pair.
+/// Returns a text for each pair of `names` that is easily confused, such as "Cat" and "cat", for use in a message.
+/// Single letters that differ in case, such as "A" and "a", count as distinct.
 std::vector<std::string> look_alikes(const std::vector<std::string>& names);
 
 /// Returns a warning for each kind of class name that is probably not meant as a class of its own: look_alikes(), marks
 /// of a missing label such as -1 and "None", and lists of labels.
 Findings class_warnings(const std::vector<std::string>& names);
 
-/// Returns a message that names the classes that only one of two places has. Returns "" if there are none, if a place
-/// has no classes, or if `subset_is_fine` and one place has all classes of the other.
+/// Compares the class names of two datasets, which messages call `one_place` and `other_place`. Returns a message that
+/// lists the classes that only one of them has. Returns "" if the classes are equal, if either dataset has none, or if
+/// `subset_is_fine` and one list contains the other.
 std::string class_difference(const std::vector<std::string>& one, const std::string& one_place,
                              const std::vector<std::string>& other, const std::string& other_place,
                              bool subset_is_fine);
@@ -36,7 +37,7 @@ std::string class_difference(const std::vector<std::string>& one, const std::str
 /// Returns true if a class is named by a number.
 inline bool is_numeric_class(const std::string& name) { return std::isfinite(parse_double(name)); }
 
-/// Returns class names in the order of their labels: by value if all are numbers, else like class folders.
+/// Returns class names in the order of their labels: by value if all are numbers, else in lexicographic order.
 inline std::vector<std::string> sorted_class_names(const std::set<std::string>& names) {
   std::vector<std::string> sorted(names.begin(), names.end());
   if (std::ranges::all_of(sorted, is_numeric_class)) std::ranges::stable_sort(sorted, {}, parse_double);

@@ -33,7 +33,7 @@ namespace fs = std::filesystem;
 
 constexpr int64_t kMaxPreviewClasses = 64;
 
-/// Holds the packed files of a dataset's splits, which get their names only in commit().
+/// Writes the splits of a dataset to temporary packed files, which commit() renames to their destination.
 class PackedDraft {
  public:
   PackedDraft(const std::string& destination, const std::string& source) : paths_{destination}, source_(source) {
@@ -41,8 +41,8 @@ class PackedDraft {
       fail(ErrorCode::kUsage, "expected a destination that ends in .safetensors, got {}", destination);
   }
 
-  /// Replaces the contents with a RawSource or a DataSource, and returns them memory-mapped. Earlier results stay
-  /// valid.
+  /// Writes `splits`, a RawSource or a DataSource, in place of any earlier draft, and returns them memory-mapped. The
+  /// results of earlier calls stay valid.
   DataSource write(const auto& splits) {
     if (splits.test)  // The user has not named this file, so it must not be a link to elsewhere.
       paths_.resize(2, Folder::holding(paths_[0]) / test_sibling(fs::path(paths_[0]).filename()));
@@ -54,7 +54,7 @@ class PackedDraft {
       const auto file = std::make_shared<const SafetensorsFile>(SafetensorsFile::open(draft.draft_path()));
       return read_packed(*file, file);
     };
-    files_[1].reset();  // Its lock must not be held while waiting for that of the other file.
+    files_[1].reset();  // Release the test file's lock before waiting for the training file's, to avoid a deadlock.
     DataSource data{.train = write_split(false, splits.train)};
     if (splits.test) data.test = write_split(true, *splits.test);
     return data;
@@ -69,7 +69,7 @@ class PackedDraft {
       AtomicFileGroup group(folder);
       for (AtomicFile* file : {&*train, &*test}) file->commit_as(group.path(fs::path(file->path()).filename()));
       group.commit();
-    } else {  // One file, or a link has parted them.
+    } else {  // There is no test split, or a symbolic link has put the files into different folders.
       if (test) test->commit();
       train->commit();
     }
@@ -100,17 +100,17 @@ std::string shape_text(const Dataset& data) {
   return fmt::format("{} x {} x {}", data.channels(), data.height(), data.width());
 }
 
+/// Returns a line with the size, shape, type and checksum of `data`, which is the split called `split`.
 std::string summary(const char* split, const Dataset& data) {
-  return fmt::format("{:<6} {:>8} {} of {} ({}), checksum {}\n", split, data.count(),
-                     data.is_points()  ? "points"
-                     : data.is_float() ? "samples"
-                                       : "images",
-                     shape_text(data), data.is_float() ? "F32" : "U8", checksum_text(data.checksum()));
+  const char* kind = data.is_float() ? "samples" : "images";
+  if (data.is_points()) kind = "points";
+  return fmt::format("{:<6} {:>8} {} of {} ({}), checksum {}\n", split, data.count(), kind, shape_text(data),
+                     data.is_float() ? "F32" : "U8", checksum_text(data.checksum()));
 }
 
 std::string finding_lines(const Findings& findings) {
   std::string text;
-  for (const Finding& one : findings) text += fmt::format("{}: {}\n", name(one.severity()), one.message());
+  for (const Finding& finding : findings) text += fmt::format("{}: {}\n", name(finding.severity()), finding.message());
   return text;
 }
 
@@ -150,11 +150,11 @@ std::string annotation_summary(const Dataset& data) {
   }
   if (const size_t count = annotations.attribute_names.size())
     text += fmt::format("{} attribute{}\n", count, count == 1 ? "" : "s");
-  for (const AnnotationInfo::Attribute& one : AnnotationInfo::of(annotations, data.labels()).attributes)
-    text +=
-        fmt::format("  {:<20} {}\n", one.name,
-                    one.is_number ? fmt::format("{:g} to {:g}, mean {:.4g}", one.low, one.high, one.mean)
-                                  : fmt::format("{:>8}", std::llround(one.mean * static_cast<double>(data.count()))));
+  for (const AnnotationInfo::Attribute& attribute : AnnotationInfo::of(annotations, data.labels()).attributes)
+    text += fmt::format("  {:<20} {}\n", attribute.name,
+                        attribute.is_number
+                            ? fmt::format("{:g} to {:g}, mean {:.4g}", attribute.low, attribute.high, attribute.mean)
+                            : fmt::format("{:>8}", std::llround(attribute.mean * static_cast<double>(data.count()))));
   if (!annotations.groups.empty())
     text += fmt::format("{} groups (patients or volumes)\n", std::ranges::max(annotations.groups) + 1);
   return text;
@@ -171,11 +171,12 @@ struct Flaw {
   }
 };
 
-/// Returns true if each channel of `image` has only one value. `plane` and `value` are their sizes in bytes.
-bool has_constant_channels(std::string_view image, size_t plane, size_t value) {
-  if (plane <= value) return false;  // A single pixel says nothing.
-  for (size_t at = 0; at < image.size(); at += plane)
-    if (image.substr(at, plane - value) != image.substr(at + value, plane - value)) return false;
+/// Returns true if each channel of `image` is constant, which is when it equals itself shifted by one value.
+bool has_constant_channels(std::string_view image, size_t plane_bytes, size_t value_bytes) {
+  if (plane_bytes <= value_bytes) return false;  // A single pixel says nothing.
+  for (size_t at = 0; at < image.size(); at += plane_bytes)
+    if (image.substr(at, plane_bytes - value_bytes) != image.substr(at + value_bytes, plane_bytes - value_bytes))
+      return false;
   return true;
 }
 
@@ -184,15 +185,15 @@ class FlawFinder {
  public:
   /// Compares each image of `split` with all earlier ones. Keeps references to `split` and `name`.
   void scan(const Dataset& split, const char* name) {
-    const size_t value = split.is_float() ? sizeof(float) : 1;
-    const size_t plane = split.height() * split.width() * value;
-    const size_t bytes = split.channels() * plane;
+    const size_t value_bytes = split.is_float() ? sizeof(float) : 1;
+    const size_t plane_bytes = split.height() * split.width() * value_bytes;
+    const size_t bytes = split.channels() * plane_bytes;
     const auto* images = split.is_float() ? reinterpret_cast<const char*>(split.floats())
                                           : reinterpret_cast<const char*>(split.images());
     for (int64_t i = 0; i < split.count(); ++i) {
       const std::string_view image(images + i * bytes, bytes);
       const Place here{&split, name, i};
-      if (has_constant_channels(image, plane, value)) constant_.add(here.text());
+      if (has_constant_channels(image, plane_bytes, value_bytes)) constant_.add(here.text());
       const auto [seen, is_new] = first_seen_.try_emplace(image, here);
       if (!is_new) add_duplicate(here, seen->second);
     }
@@ -248,14 +249,15 @@ void preview_classes(const Dataset& data, const std::string& path, int64_t per_c
   if (const int64_t max = kMaxGridSide / data.width(); per_class > max)
     fail(ErrorCode::kUsage, "expected 1 to {} preview images per class, got {}", max, per_class);
   const int64_t rows = std::min(data.classes(), kMaxPreviewClasses);
-  const auto item = static_cast<size_t>(data.values_per_item());
-  std::vector<uint8_t> images(static_cast<size_t>(rows * per_class) * item, 255);
+  const auto image_bytes = static_cast<size_t>(data.values_per_item());
+  std::vector<uint8_t> images(static_cast<size_t>(rows * per_class) * image_bytes, 255);
   std::vector<int64_t> filled(data.classes());
   for (int64_t i = 0; i < data.count(); ++i) {
     const int64_t label = data.labels()[i];
     if (label >= rows || filled[label] == per_class) continue;
     const int64_t place = label * per_class + filled[label]++;
-    std::copy_n(data.images() + static_cast<size_t>(i) * item, item, images.data() + static_cast<size_t>(place) * item);
+    std::copy_n(data.images() + static_cast<size_t>(i) * image_bytes, image_bytes,
+                images.data() + static_cast<size_t>(place) * image_bytes);
   }
   write_png(path, make_grid_planar(images.data(), rows * per_class, data.channels(), data.height(), data.width(),
                                    {.columns = per_class}));
@@ -265,8 +267,15 @@ void preview_classes(const Dataset& data, const std::string& path, int64_t per_c
 std::vector<int32_t> shown_samples(const Dataset& data, int64_t per_class, int64_t unlabeled) {
   std::vector<int32_t> shown;
   std::vector<int64_t> taken(data.classes());
-  for (int32_t i = 0; i < data.count(); ++i)
-    if (data.classes() > 0 ? taken[data.labels()[i]]++ < per_class : i < unlabeled) shown.push_back(i);
+  for (int32_t i = 0; i < data.count(); ++i) {
+    if (data.classes() == 0) {
+      if (i < unlabeled) shown.push_back(i);
+      continue;
+    }
+    int64_t& taken_of_class = taken[data.labels()[i]];
+    if (taken_of_class < per_class) shown.push_back(i);
+    ++taken_of_class;
+  }
   return shown;
 }
 
@@ -281,6 +290,7 @@ Dataset pairs_side_by_side(const Dataset& data, const std::vector<int32_t>& show
            .width = 2 * W,
            .labels = pairs.labels,
            .class_names = pairs.class_names};
+  // A condition of another size is resized by nearest neighbors, and a gray half is repeated in all three colors.
   pairs.image = [&](int64_t index, uint8_t* pixel) {
     for (int64_t c = 0; c < 3; ++c)
       for (int64_t y = 0; y < H; ++y)
@@ -297,11 +307,13 @@ Dataset pairs_side_by_side(const Dataset& data, const std::vector<int32_t>& show
 Partition partition_groups(const Dataset& data, int64_t workers, const PartitionOptions& options) {
   if (data.annotations().groups.empty())
     return partition(data.labels(), data.count(), data.classes(), workers, options);
-  std::vector<int32_t> all(data.count()), labels;
+  std::vector<int32_t> all(data.count());
   std::iota(all.begin(), all.end(), 0);
   const std::vector<std::vector<int32_t>> groups = data.annotations().positions_by_group(all);
+  std::vector<int32_t> labels;
   for (size_t g = 0; data.classes() > 0 && g < groups.size(); ++g) labels.push_back(data.labels()[groups[g].front()]);
   Partition parts = partition(labels, std::ssize(groups), data.classes(), workers, options);
+  // Replace the groups in each shard by their samples.
   for (std::vector<int32_t>& shard : parts.shards)
     for (const int32_t group : std::exchange(shard, {})) std::ranges::copy(groups[group], std::back_inserter(shard));
   return parts;
@@ -320,11 +332,14 @@ std::vector<std::string> convert(const std::string& kind, const std::string& sou
     fail(ErrorCode::kUsage, "--labels does not apply to the format {}, which has its own; leave it out", format.kind);
   PackedDraft draft(destination, source);
   DataSource data;
-  RawSource raw = hold_out(read_raw(format, source, options), options,
-                           [&](const RawSource& splits) { return data = draft.write(splits); });
+  RawSource raw = hold_out(read_raw(format, source, options), options, [&](const RawSource& splits) {
+    data = draft.write(splits);
+    return data;
+  });
   add_findings(raw.train.findings, blank_image_warnings(data.train));
   ReadingReport::add(raw.train.name, warnings_among(raw.train.findings));
-  if (raw.train.findings.size() > data.train.findings().size()) draft.write(raw);  // Some needed the pixels.
+  // Findings about the pixels arise only after the draft is written, and require writing it again.
+  if (raw.train.findings.size() > data.train.findings().size()) draft.write(raw);
   ReadingReport::add(raw.train.name, {{Finding::kLayoutName, overview(data)}});
   if (const std::vector<std::string>& sites = data.train.annotations().site_names; !sites.empty())
     ReadingReport::add(raw.train.name, {{Finding::kLayoutName,
@@ -338,6 +353,7 @@ std::string write_index(const std::string& source, const std::string& destinatio
     fail(ErrorCode::kData, "expected a folder, or a zip or tar archive of images, found none at {}", source);
   check_links_below(source, options);
   FileTree tree = open_file_tree(source);
+  // An earlier version of the table itself is no part of the dataset.
   std::error_code ignored;
   std::erase_if(tree.files, [&](const auto& file) {
     return is_table_name(file.path) && fs::equivalent(tree.prefix + file.path, destination, ignored);
@@ -351,16 +367,21 @@ std::string write_index(const std::string& source, const std::string& destinatio
   read_dicom_patients(index);
   mark_doubtful_rows(index);
 
-  // Paths begin at the table's folder. Files that are not below it need a root.
-  const fs::path whole = fs::canonical(source),
-                 below = whole.lexically_relative(fs::canonical(fs::absolute(destination).parent_path()));
-  const bool is_outside = *below.begin() == "..", has_root = is_outside || !fs::is_directory(source);
-  write_atomically(destination, index_text(index, has_root || below == "." ? "" : below / "",
-                                           !has_root    ? ""
-                                           : is_outside ? whole
-                                                        : below));
+  // Paths are relative to the table's folder. An archive, or a folder elsewhere, is named in a column "root" instead.
+  const fs::path absolute_source = fs::canonical(source);
+  const fs::path relative_source =
+      absolute_source.lexically_relative(fs::canonical(fs::absolute(destination).parent_path()));
+  const bool is_outside = *relative_source.begin() == "..";
+  const bool has_root = is_outside || !fs::is_directory(source);
+  fs::path root;
+  fs::path path_prefix;
+  if (has_root)
+    root = is_outside ? absolute_source : relative_source;
+  else if (relative_source != ".")
+    path_prefix = relative_source / "";
+  write_atomically(destination, index_text(index, path_prefix, root));
 
-  std::map<std::string, std::vector<std::string>> unused;  // by what is said of them
+  std::map<std::string, std::vector<std::string>> unused;  // file names, by the text that explains why
   for (const SkippedFile& file : index.tree.skipped)
     unused["files have no row (" + file.reason + ")"].push_back(file.name);
   const std::vector<Lack> omissions = index.omissions();
@@ -402,9 +423,9 @@ std::string overview(const DataSource& source) {
   if (train.annotations().masks) splits += " with masks";
   if (train.conditions()) splits += " with conditions of " + shape_text(*train.conditions());
   if (train.classes() == 0) return splits + ", without labels";
-  const std::vector<int64_t> counts = train.class_counts(), tests = source.test && source.test->classes() > 0
-                                                                        ? source.test->class_counts()
-                                                                        : std::vector<int64_t>();
+  const std::vector<int64_t> counts = train.class_counts();
+  const bool has_test_labels = source.test && source.test->classes() > 0;
+  const std::vector<int64_t> tests = has_test_labels ? source.test->class_counts() : std::vector<int64_t>();
   std::vector<std::string> classes;
   for (int64_t c = 0; c < std::min(train.classes(), kMaxClasses); ++c)
     classes.push_back(fmt::format("{} ({}{})", train.class_name(c), counts[c],
@@ -428,6 +449,7 @@ void preview(const Dataset& data, const std::string& path, int64_t per_class) {
   constexpr int64_t kUnlabeled = 256, kPoints = 2000;
   if (per_class < 1) fail(ErrorCode::kUsage, "expected at least one image to preview");
   if (!path.ends_with(".png")) fail(ErrorCode::kUsage, "expected a preview file name that ends in .png, got {}", path);
+  // Pairs, masks, floats and multi-band images are first rendered as plain images, and then previewed as such.
   if (data.conditions()) {
     const int64_t pairs = std::clamp<int64_t>(kMaxGridSide / (4 * data.width()), 1, (per_class + 1) / 2);
     return preview(pairs_side_by_side(data, shown_samples(data, pairs, pairs * pairs)), path, pairs);
@@ -477,7 +499,8 @@ std::string split_sites(const std::string& source, const std::string& folder, Re
   ReadingReport report(options);
   options.data_dependent = false;
   const RawSource raw = hold_out(read_raw(detect_format(source, options), source, options), options);
-  std::map<std::string, RawSplit> sites = split_by_site(raw.train), tests;
+  std::map<std::string, RawSplit> sites = split_by_site(raw.train);
+  std::map<std::string, RawSplit> tests;
   if (raw.test) tests = split_by_site(*raw.test);
   if (sites.empty())
     fail(ErrorCode::kUsage, "expected sites in {}, from {{site}} in --images or from a table, found none", source);
@@ -492,7 +515,10 @@ std::string split_sites(const std::string& source, const std::string& folder, Re
            site);
     const RawSplit* test = tests.contains(site) ? &tests.at(site) : nullptr;
     files[site + ".safetensors"] = &train;
-    if (test) files[test_sibling(site + ".safetensors")] = test, unwritten -= test->count;
+    if (test) {
+      files[test_sibling(site + ".safetensors")] = test;
+      unwritten -= test->count;
+    }
     table += fmt::format("\n{:<20} {:>8} {:>8}", site, test ? test->count : 0, train.count);
     for (int32_t label = 0; label < std::ssize(train.class_names); ++label)
       table += fmt::format(" {:>8}", std::ranges::count(train.labels, label));

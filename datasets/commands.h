@@ -13,14 +13,13 @@
 namespace agon {
 
 /// Converts the dataset at `source`, in the format `kind` (empty: detected), to the packed file `destination`
-/// (.safetensors) and its
-/// "-test" sibling. Returns the paths written. Throws Error(kData) for bad data, Error(kUsage) for an unknown format,
-/// and Error(kRun) if writing fails; no partial file is left behind.
+/// (.safetensors) and its "-test" sibling. Returns the paths written. Throws Error(kData) for bad data, Error(kUsage)
+/// for an unknown format, and Error(kRun) if writing fails; no partial file is left behind.
 std::vector<std::string> convert(const std::string& kind, const std::string& source, const std::string& destination,
                                  const ReadOptions& options = {});
 
-/// Writes the index of the folder or archive `source` as the CSV file `destination`, even if it is in doubt. Returns a
-/// report that counts the unused files by reason. Throws like make_index().
+/// Writes a CSV table with a row for each image of the folder or archive `source` to `destination`, even if the layout
+/// is uncertain. Returns a report with warnings and counts of the unused files. Throws like make_index().
 std::string write_index(const std::string& source, const std::string& destination, const ReadOptions& options = {});
 
 /// Writes the built-in dataset `name` as packed files, like convert(). Returns the paths written.
@@ -39,13 +38,13 @@ std::string describe(const DataSource& source);
 /// Throws Error(kUsage) for invalid arguments.
 void preview(const Dataset& data, const std::string& path, int64_t per_class = 16);
 
-/// Partitions the data and writes one packed file per worker (worker-0.safetensors, ...) into `folder`, unless it is
-/// empty. Returns a table of each worker's class counts. Throws like partition().
+/// Partitions the data and writes one packed file per worker (worker-0.safetensors, ...) into `folder`. Writes nothing
+/// if `folder` is "". Returns a table of each worker's class counts. Throws like partition().
 std::string split(const Dataset& data, const std::string& folder, int64_t workers, const PartitionOptions& options);
 
 /// Writes one packed file per value of options.site_column (SITE.safetensors, and SITE-test.safetensors with its
-/// held-out images) into `folder`, unless it is empty. Returns a table of each site's class counts. Throws like
-/// convert().
+/// held-out images) into `folder`. Writes nothing if `folder` is "". Returns a table of each site's class counts.
+/// Throws like convert().
 std::string split_sites(const std::string& source, const std::string& folder, ReadOptions options);
 
 }  // namespace agon

@@ -18,6 +18,7 @@
 namespace agon {
 namespace {
 
+/// Validates `options`, and converts them to the options for reading a dataset. Throws Error(kUsage) if one is invalid.
 ReadOptions read_options_of(const LoaderOptions& options) {
   if (options.size < 0 || options.size > 1 << 14 || (options.channels != 0 && !is_drawable(options.channels)))
     fail(ErrorCode::kUsage, "expected a size of 0 to 16384 pixels and 0, 1, 3 or 4 channels, got {} and {}",
@@ -35,7 +36,7 @@ ReadOptions read_options_of(const LoaderOptions& options) {
 }  // namespace
 
 struct DataLoader::Impl {
-  /// Takes the `local` samples of this process, and the metadata of `all`.
+  /// Creates a loader from the samples that this process holds, `local`. `all` describes the data of all workers.
   static DataLoader make(World& world, const Dataset& local, Partition partition, const DatasetMetadata& all,
                          const LoaderOptions& options) {
     for (int64_t worker = 0; worker < std::ssize(partition.shards); ++worker)
@@ -53,17 +54,19 @@ struct DataLoader::Impl {
                      fmt::format("data and partition {:016x}", all.checksum));
   }
 
-  /// Returns the key of the batch at `position`.
+  /// Returns the random key that selects the batch at `position`.
   RandomKey key_at_position() {
-    if (std::exchange(position_on_device, *position) != *position)
+    if (position_on_device != *position) {  // for example, after loading a checkpoint
+      position_on_device = *position;
       device_position.set(std::vector{static_cast<uint64_t>(*position)});
+    }
     RandomKey key = world.rng().worker_key(RandomStream::kSamples, 0, tape->scope().first);
-    key.seed += number << 40;  // Two domains of equal size are not shuffled alike.
+    key.seed += number << 40;  // Each loader shuffles differently, even if two datasets have the same size.
     key.iteration = device_position.data();
     return key;
   }
 
-  /// Returns the key of this iteration's next batch, of which there are `draws`.
+  /// Returns the random key of this iteration's next batch. Throws Error(kUsage) after `draws` batches.
   RandomKey next_key_of_iteration(uint32_t draws) const {
     const RandomKey key = tape->next_key(RandomStream::kSamples);
     if (key.draw >= draws)
@@ -77,10 +80,10 @@ struct DataLoader::Impl {
   std::shared_ptr<const Shards> shards;
   int64_t classes;
   int64_t batch;
-  int64_t batches = 0;  // per iteration, if the position follows from that; the members below are then unused
+  int64_t batches = 0;  // per iteration, if the iteration determines the position; the members below are then unused
   int64_t mask_channels = 0;
-  int64_t* position = nullptr;  // in batches
-  uint64_t number = 0;          // among the loaders
+  int64_t* position = nullptr;  // number of batches drawn so far, which checkpoints store
+  uint64_t number = 0;          // index of this loader among those of the training loop
   Buffer<uint64_t> device_position = {};
   int64_t position_on_device = 0;
 };
@@ -117,17 +120,18 @@ DataLoader::DataLoader(World& world, const std::string& path_or_name, const Load
 DataLoader::DataLoader(World& world, const Dataset& data, const LoaderOptions& options) {
   const Partition split =
       partition(data.labels(), data.count(), data.classes(), world.membership().workers(), options.partition);
-  DatasetMetadata all{.channels = data.channels(),
-                      .height = data.height(),
-                      .width = data.width(),
-                      .classes = std::vector<std::string>(data.classes()),
-                      .workers = split.class_counts(data.labels(), data.classes()),
-                      .checksum = data.checksum(),
-                      .annotations = AnnotationInfo::of(data.annotations(), data.labels()),
-                      .conditions = agon::condition_shape(data)};
+  DatasetMetadata metadata{.channels = data.channels(),
+                           .height = data.height(),
+                           .width = data.width(),
+                           .classes = std::vector<std::string>(data.classes()),
+                           .workers = split.class_counts(data.labels(), data.classes()),
+                           .checksum = data.checksum(),
+                           .annotations = AnnotationInfo::of(data.annotations(), data.labels()),
+                           .conditions = agon::condition_shape(data)};
+  // Mix the partition into the checksum, so that resuming with another partition is detected.
   for (const std::vector<int32_t>& shard : split.shards)
-    all.checksum = 31 * all.checksum + checksum64(shard.data(), shard.size() * sizeof(int32_t));
-  *this = Impl::make(world, data, split, all, options);
+    metadata.checksum = 31 * metadata.checksum + checksum64(shard.data(), shard.size() * sizeof(int32_t));
+  *this = Impl::make(world, data, split, metadata, options);
 }
 
 DataLoader DataLoader::of_sites(World& world, const std::vector<std::string>& paths, const LoaderOptions& options) {
@@ -139,13 +143,15 @@ DataLoader DataLoader::of_sites(World& world, const std::vector<std::string>& pa
   std::vector<std::string> texts;
   std::vector<int64_t> lengths;
   for (const int64_t worker : membership.local_workers()) {
-    const Site& site = sites[worker] =
-        load_site(paths[worker], fmt::format("worker-{}", worker), read_options_of(options));
+    sites[worker] = load_site(paths[worker], fmt::format("worker-{}", worker), read_options_of(options));
+    const Site& site = sites[worker];
     if (site.data.size() != 1)
       fail(ErrorCode::kData, "expected one dataset in {}, found {}", paths[worker], site.data.size());
-    lengths.push_back(std::ssize(texts.emplace_back(site.metadata.to_json())));
+    texts.push_back(site.metadata.to_json());
+    lengths.push_back(std::ssize(texts.back()));
   }
   world.loop().check_agreement("of_sites()");
+  // Exchange the metadata of all sites as JSON texts, padded to one length.
   const int64_t length = std::clamp<int64_t>(std::ranges::max(collectives::all_gather(world, lengths)), 1, 1 << 24);
   std::vector<char> padded;
   for (std::string& text : texts) {
@@ -161,39 +167,47 @@ DataLoader DataLoader::of_sites(World& world, const std::vector<std::string>& pa
 }
 
 Samples DataLoader::next(const KeySource& keys) const {
-  Impl& own = *impl_;
-  Tape& tape = *own.tape;
+  Impl& loader = *impl_;
+  Tape& tape = *loader.tape;
   tape.check_open();
-  tape.note(static_cast<double>(own.number));
-  const bool is_of_run = !own.position;
-  const uint32_t draws = is_of_run ? own.world.rng().draws(own.batches) : 1;
-  const RandomKey key = keys        ? keys(RandomStream::kSamples)
-                        : is_of_run ? own.next_key_of_iteration(draws)
-                                    : own.key_at_position();
-  const int64_t b = own.batch, spare = b;  // A generated batch can be appended without copying this one.
+  tape.note(static_cast<double>(loader.number));
+  // A loader either counts its own batches, or derives its position from the iteration.
+  const bool follows_iteration = !loader.position;
+  const uint32_t draws = follows_iteration ? loader.world.rng().draws(loader.batches) : 1;
+  const RandomKey key = [&]() -> RandomKey {
+    if (keys) return keys(RandomStream::kSamples);
+    return follows_iteration ? loader.next_key_of_iteration(draws) : loader.key_at_position();
+  }();
+  const int64_t b = loader.batch;
+  const int64_t spare = b;  // Leaves room to append a generated batch without copying this one.
   Samples samples{tape.empty(b, shape(), spare)};
-  if (own.classes > 0) samples.labels = tape.empty_labels(b, own.classes, spare);
+  if (loader.classes > 0) samples.labels = tape.empty_labels(b, loader.classes, spare);
   Batch to{tensor_of(samples.images), labels_of(samples.labels)};
-  if (const std::optional<Shape> condition = own.shards->condition())
-    to.condition = tensor_of((is_of_run ? samples.conditions : samples.attributes) = tape.empty(b, *condition, spare));
-  own.shards->sample(key, draws, to);
-  if (own.mask_channels > 0) {
-    samples.masks = tape.empty(b, {shape().height, shape().width, own.mask_channels});
-    own.shards->sample_masks(key, draws, tensor_of(samples.masks));
+  if (const std::optional<Shape> condition = loader.shards->condition()) {
+    Value& destination = follows_iteration ? samples.conditions : samples.attributes;
+    destination = tape.empty(b, *condition, spare);
+    to.condition = tensor_of(destination);
   }
-  if (const std::optional<Shape> pair = own.shards->pair_shape()) {
+  loader.shards->sample(key, draws, to);
+  if (loader.mask_channels > 0) {
+    samples.masks = tape.empty(b, {shape().height, shape().width, loader.mask_channels});
+    loader.shards->sample_masks(key, draws, tensor_of(samples.masks));
+  }
+  if (const std::optional<Shape> pair = loader.shards->pair_shape()) {
     samples.conditions = tape.empty(b, *pair);
-    own.shards->sample_pairs(key, draws, tensor_of(samples.conditions));
+    loader.shards->sample_pairs(key, draws, tensor_of(samples.conditions));
     samples.conditions.impl().origin = "conditions";
   }
   std::vector<Tensor> features;
-  for (const Shape& shape : own.shards->feature_shapes())
+  for (const Shape& shape : loader.shards->feature_shapes())
     features.push_back(tensor_of(samples.features.emplace_back(tape.empty(b, shape, spare))));
-  if (tape.math.replicas > 0) own.shards->sample_features(key, draws, features);
-  if (!keys && !is_of_run) {
-    own.world.device().run(ops::Advance{own.device_position.data()});
-    own.position_on_device = ++*own.position;
+  if (tape.math.replicas > 0) loader.shards->sample_features(key, draws, features);
+  if (!keys && !follows_iteration) {
+    loader.world.device().run(ops::Advance{loader.device_position.data()});
+    ++*loader.position;
+    loader.position_on_device = *loader.position;
   }
+  // Name the values for error messages.
   for (const auto& [value, origin] : {std::pair{samples.images, "real images"},
                                       {samples.labels, "labels"},
                                       {samples.masks, "masks"},
@@ -220,16 +234,16 @@ void save_image(World& world, const Value& images, const std::string& path, int6
     fail(ErrorCode::kUsage,
          "save_image() expected images with 1, 3 or 4 channels, a .png file and columns, got {}, \"{}\" and {}",
          shape_text(images), path, columns);
-  const Value all = images.impl().tape->on_server ? images : world.gather(images);
-  tape_of("save_image()", {all}, &world.loop().tape(Place::kServer));
+  const Value gathered = images.impl().tape->on_server ? images : world.gather(images);
+  tape_of("save_image()", {gathered}, &world.loop().tape(Place::kServer));  // Throws if the value is not usable here.
   if (!world.is_server() || !world.device().holds_data()) return;
   std::vector<uint8_t> pixels;
-  for (const float value : to_host(world.device(), tensor_of(all))) {
+  for (const float value : to_host(world.device(), tensor_of(gathered))) {
     if (!std::isfinite(value)) throw Diverged("training diverged: a pixel of {} is NaN or infinite", path);
     pixels.push_back(static_cast<uint8_t>(std::lround((std::clamp(value, -1.f, 1.f) + 1) * 127.5f)));
   }
   make_folder(std::filesystem::absolute(path).parent_path());
-  write_png(path, make_grid(pixels.data(), all.batch(), H, W, C, {.columns = columns}));
+  write_png(path, make_grid(pixels.data(), gathered.batch(), H, W, C, {.columns = columns}));
 }
 
 }  // namespace agon

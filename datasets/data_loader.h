@@ -10,9 +10,9 @@ namespace agon {
 /// Configures a DataLoader.
 struct LoaderOptions {
   int64_t batch_size = 64;          ///< b, samples for each worker
-  int64_t size = 0;                 ///< height and width in pixels, as --size; 0: those of the files
-  int64_t channels = 0;             ///< 1 or 3, as --channels; 0: those of the files
-  PartitionOptions partition = {};  ///< of one dataset over the workers; IID by default
+  int64_t size = 0;                 ///< height and width in pixels, as --size; 0 keeps the size of the files
+  int64_t channels = 0;             ///< 1, 3 or 4, as --channels; 0 keeps the channels of the files
+  PartitionOptions partition = {};  ///< how a single dataset is divided among the workers; IID by default
   std::string images = {};      ///< path pattern of the images in a folder, as --images, such as "{split}/{class}/*"
   std::string masks = {};       ///< path pattern of their masks, as --masks
   std::string conditions = {};  ///< path pattern of their conditions, as --conditions
@@ -22,8 +22,8 @@ struct LoaderOptions {
 class Shards;
 
 /// Draws batches from each worker's shard, like an endless torch.utils.data.DataLoader with shuffle=True. A batch may
-/// span two epochs. Checkpoints hold its position, which copies share. Creating one is collective, and throws
-/// Error(kData) like load_data().
+/// span two epochs. Checkpoints store the loader's position, and copies of a loader share that position. All processes
+/// must create a loader together. Creating one throws Error(kData) like load_data().
 class DataLoader {
  public:
   /// Partitions the training split of what `--data` names over the workers. Every process reads it.
@@ -33,16 +33,16 @@ class DataLoader {
   /// Gives worker n the dataset at paths[n], which only its process reads. The others learn its DatasetMetadata:
   /// shapes, class names, counts and checksums.
   static DataLoader of_sites(World& world, const std::vector<std::string>& paths, const LoaderOptions& options = {});
-  /// Draws from `shards`, with labels if there are `classes` and masks if there are `mask_channels`. The `description`
-  /// of the data tells checkpoints apart.
+  /// Creates a loader that draws from `shards`. Batches have labels if `classes` > 0, and masks if `mask_channels` > 0.
+  /// Checkpoints record `description`, to detect a resumption with other data.
   static DataLoader of_shards(World& world, std::shared_ptr<const Shards> shards, int64_t batch_size, int64_t classes,
                               int64_t mask_channels, const std::string& description);
-  /// Draws from a run's `shards`, which must outlive it, with labels if there are `classes`. Its position follows from
-  /// the iteration, in each of which it has at most `batches`, so it is the same for a worker that has joined late.
+  /// Creates a loader that draws at most `batches` batches per iteration from `shards`, which must outlive it. Batches
+  /// have labels if `classes` > 0. The position is computed from the iteration, so a worker that joins late is in step.
   DataLoader(World& world, const Shards& shards, int64_t batch_size, int64_t classes, int64_t batches);
 
-  /// Returns the next batch of each worker, or the one that `keys` select. Throws Error(kUsage) if the iteration has no
-  /// further one.
+  /// Returns the next batch of each worker, or the batch that the random `keys` select. Throws Error(kUsage) if the
+  /// loader has a limit of batches per iteration, and that limit is exceeded.
   Samples next(const KeySource& keys = {}) const;
   /// Returns b, the number of samples in each worker's batch.
   int64_t batch_size() const;

@@ -17,6 +17,7 @@ namespace {
 // Without class names, labels must be below the number of samples, clamped to these bounds.
 constexpr int64_t kMaxClasses = 1'000'000, kPlausibleClasses = 65'536;
 
+/// Returns the checksum of the labels, annotations, samples and conditions of a dataset.
 uint64_t fingerprint(const DatasetContents& contents) {
   const auto values = static_cast<size_t>(contents.count * contents.channels * contents.height * contents.width);
   Checksum sum;
@@ -38,6 +39,7 @@ uint64_t fingerprint(const DatasetContents& contents) {
   return sum.value();
 }
 
+/// Throws Error(kData) if the annotations or conditions of `contents` have the wrong size or invalid values.
 void check_annotations(const DatasetContents& contents) {
   const auto& [masks, mask_values, attributes, names, groups, groups_are_guessed, soft_labels, sites, site_names] =
       contents.annotations;
@@ -106,7 +108,7 @@ Dataset::Dataset(DatasetContents contents) : contents_(std::move(contents)) {
     fail(ErrorCode::kData, "expected finite values, found NaN or infinity in {}", name);
 
   check_annotations(contents_);
-  for (std::string& one : contents_.class_names) one = normalized_name(one);
+  for (std::string& class_name : contents_.class_names) class_name = normalized_name(class_name);
   classes_ = detail::classes_of(name, count(), contents_.labels, contents_.class_names);
   checksum_ = contents_.checksum ? *contents_.checksum : fingerprint(contents_);
 }

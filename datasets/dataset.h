@@ -31,7 +31,7 @@ struct DatasetContents {
   std::optional<uint64_t> checksum;      ///< if known; avoids reading a large memory-mapped file
   std::vector<Window> windows;           ///< [channels], the source's units of `floats`; empty: they were not scaled
   std::vector<int64_t> sample_shape;     ///< one sample's shape in the source array, if not [channels, height, width]
-  Findings findings;                     ///< what reading the source has found
+  Findings findings;                     ///< notes and warnings from reading the source
   PixelInfo pixel_info;                  ///< what the values mean
   Annotations annotations;               ///< masks, attributes, groups and sites
   std::shared_ptr<const Dataset> conditions;  ///< `count` uint8 images of any size, one for each sample; or null
@@ -84,7 +84,7 @@ class Dataset {
   const std::vector<int64_t>& sample_shape() const { return contents_.sample_shape; }
   /// Returns the notes on how the source was read, and the warnings about it.
   const Findings& findings() const { return contents_.findings; }
-  /// Appends those of `more` that are new to findings().
+  /// Appends the findings in `more` that findings() does not contain yet.
   void add_findings(const Findings& more) { agon::add_findings(contents_.findings, more); }
   /// Returns what the values of the samples mean.
   const PixelInfo& pixel_info() const { return contents_.pixel_info; }

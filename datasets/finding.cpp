@@ -64,16 +64,16 @@ const char* name(Severity severity) { return severity == Severity::kWarning ? "w
 const char* warning_text(Finding::Kind kind) { return traits_of(kind).text; }
 
 void add_findings(Findings& findings, const Findings& more) {
-  for (const Finding& one : more)
-    if (std::ranges::none_of(findings,
-                             [&](const Finding& known) { return known.kind == one.kind && known.text == one.text; }))
-      findings.push_back(one);
+  for (const Finding& finding : more)
+    if (std::ranges::none_of(
+            findings, [&](const Finding& known) { return known.kind == finding.kind && known.text == finding.text; }))
+      findings.push_back(finding);
 }
 
 WarningKinds warning_kinds(const Findings& findings) {
   WarningKinds kinds;
-  for (const Finding& one : findings)
-    if (one.severity() == Severity::kWarning) kinds.insert(one.kind);
+  for (const Finding& finding : findings)
+    if (finding.severity() == Severity::kWarning) kinds.insert(finding.kind);
   return kinds;
 }
 
@@ -95,15 +95,16 @@ WarningKinds parse_warning_kinds(const UntrustedJson& names) {
 
 std::string findings_json(const Findings& findings) {
   nlohmann::json list = nlohmann::json::array();
-  for (const Finding& one : findings)
-    list.push_back({{"kind", traits_of(one.kind).name}, {"severity", name(one.severity())}, {"text", one.text}});
+  for (const Finding& finding : findings)
+    list.push_back(
+        {{"kind", traits_of(finding.kind).name}, {"severity", name(finding.severity())}, {"text", finding.text}});
   return json_text(list);
 }
 
 Findings parse_findings(const UntrustedJson& list) {
   Findings findings;
-  for (const UntrustedJson& one : list.list(0, 1 << 12))
-    findings.push_back({traits_named(one.at("kind")).kind, one.at("text").text(1 << 20)});
+  for (const UntrustedJson& entry : list.list(0, 1 << 12))
+    findings.push_back({traits_named(entry.at("kind")).kind, entry.at("text").text(1 << 20)});
   return findings;
 }
 

@@ -8,13 +8,13 @@ namespace agon {
 
 /// Lists how much a finding matters.
 enum class Severity {
-  kNote,     ///< may be folded into a count
-  kWarning,  ///< is always shown, stays with the packed dataset and the generator, and reaches the audit's verdict
+  kNote,     ///< is informational; a summary may show only the number of notes
+  kWarning,  ///< is always shown, is stored with the packed dataset and the generator, and affects the audit's verdict
 };
 
 /// Describes one thing that the user should know about a dataset.
 struct Finding {
-  /// Lists what a finding is about. Only the kind of a warning leaves a site, never its text.
+  /// Lists what a finding is about. For privacy, a site sends only the kinds of its warnings, and never their text.
   enum Kind {
     kLayoutName,
     kLayout,
@@ -34,8 +34,8 @@ struct Finding {
   };
 
   Kind kind;
-  std::string text;         ///< is recorded in packed files and runs, so it names no patient and no patient's file
-  std::string detail = {};  ///< is only shown, and may name anything
+  std::string text;         ///< stored in packed files and runs, so it must not name a patient or a patient's file
+  std::string detail = {};  ///< shown to the user but never stored, so it may name files
 
   bool operator==(const Finding&) const = default;
 
@@ -48,7 +48,7 @@ struct Finding {
 /// Lists the findings of a dataset, in the order in which they were made.
 using Findings = std::vector<Finding>;
 
-/// Appends those of `more` whose kind and text `findings` does not have yet.
+/// Appends each finding of `more` to `findings`, unless one with the same kind and text is already there.
 void add_findings(Findings& findings, const Findings& more);
 
 }  // namespace agon

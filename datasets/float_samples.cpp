@@ -45,8 +45,8 @@ SampleUnits units_of(const std::vector<Window>& windows, const std::vector<int64
 
 SampleUnits units_of(const Dataset& data) {
   if (data.windows().empty()) return {};
-  const std::vector<int64_t> own{data.channels(), data.height(), data.width()};
-  return units_of(data.windows(), data.sample_shape().empty() ? own : data.sample_shape());
+  const std::vector<int64_t> default_shape{data.channels(), data.height(), data.width()};
+  return units_of(data.windows(), data.sample_shape().empty() ? default_shape : data.sample_shape());
 }
 
 void set_units(DatasetContents& contents, const SampleUnits& units) {
@@ -57,21 +57,21 @@ void set_units(DatasetContents& contents, const SampleUnits& units) {
 
 std::vector<float> denormalize(const Dataset& data) {
   const int64_t channels = data.channels(), pixels = data.height() * data.width();
-  const bool last = units_of(data).channels_last();
+  const bool channels_last = units_of(data).channels_last();
   std::vector<float> values(data.count() * channels * pixels);
   const float* from = data.floats();
   for (int64_t i = 0; i < data.count(); ++i)
     for (int64_t c = 0; c < channels; ++c)
       for (int64_t p = 0; p < pixels; ++p, ++from)
-        values[i * channels * pixels + (last ? p * channels + c : c * pixels + p)] =
+        values[i * channels * pixels + (channels_last ? p * channels + c : c * pixels + p)] =
             static_cast<float>(source_value(data, c, *from));
   return values;
 }
 
 Dataset rescale(const Dataset& data, const SampleUnits& units) {
-  if (!data.is_float() || data.count() == 0 || units_of(data).windows == units.windows ||
-      (!units.empty() && std::ssize(units.windows) != data.channels()))
-    return data;
+  if (!data.is_float() || data.count() == 0 || units_of(data).windows == units.windows) return data;
+  const bool has_other_channels = !units.empty() && std::ssize(units.windows) != data.channels();
+  if (has_other_channels) return data;
   DatasetContents contents = description_of(data);
   set_units(contents, units);
   const int64_t size = data.count() * data.values_per_item();
@@ -126,9 +126,10 @@ Dataset plot_samples(const Dataset& data, std::span<const int32_t> indices) {
   const int64_t size = plots.channels * plots.height * plots.width;
   const auto pixels = std::make_shared<std::vector<uint8_t>>(plots.count * size);
   for (int64_t i = 0; i < plots.count; ++i) {
-    const int64_t area = data.height() * data.width(), shown = size / area;
+    const int64_t area = data.height() * data.width();
+    const int64_t shown = size / area;  // number of channels in the plot
     for (int64_t c = 0; c < shown; ++c) {
-      const int64_t channel = (2 * c + 1) * data.channels() / (2 * shown);
+      const int64_t channel = (2 * c + 1) * data.channels() / (2 * shown);  // the middle of the c-th equal range
       const int64_t begin = indices[i] * data.values_per_item() + channel * area;
       uint8_t* plot = pixels->data() + i * size + c * size / shown;
       if (data.is_float())

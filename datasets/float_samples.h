@@ -37,8 +37,8 @@ Dataset quantize(const Dataset& data);
 /// Applies quantize() to both splits.
 DataSource quantize(DataSource data);
 
-/// Draws the samples at `indices` as gray or RGB images: those of other than 1 or 3
-/// channels with up to 8 evenly spaced channels below each other.
+/// Renders the samples at `indices` as 8-bit images. Samples with 3 channels become RGB. Any others become a gray image
+/// in which up to 8 evenly spaced channels are stacked vertically.
 Dataset plot_samples(const Dataset& data, std::span<const int32_t> indices);
 
 /// Returns the shape [channels, height, width] in which plot_samples() draws a sample of this shape.

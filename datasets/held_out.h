@@ -13,33 +13,33 @@
 
 namespace agon {
 
-/// Loads data like load_data() without options, and applies `options`.
+/// Works like load_data(path_or_name, seed), but reads the data as `options` say.
 DataSource load_data(const std::string& path_or_name, uint64_t seed, const ReadOptions& options);
 
 /// Loads data like load_data(), and applies hold_out() to images that have no test split.
 DataSource load_with_test(const std::string& path_or_name, uint64_t seed, const ReadOptions& options = {});
 
-/// Returns the training split that a run with `options` would load, without keeping images in memory; nullopt for
-/// points, and for a packed file that `options` change.
+/// Returns the training split that a run with `options` would load, without keeping its images in memory. Returns
+/// nullopt for a packed file of float samples, or one whose samples or classes `options` would change.
 std::optional<RawSplit> training_split(const std::string& path, const ReadOptions& options = {});
 
 /// Decodes the splits of a source into memory or into files, and returns them.
 using StoreSplits = std::function<DataSource(const RawSource&)>;
 
-/// Creates a test split if there is none and options.holds_out(). An image is held out, with probability 1/10, by a
-/// keyed hash of its group or its pixels (RawSplit::keys), so its side depends on no other image, unless it has near
-/// duplicates; see keep_near_duplicates_together(). Datasets of fewer than 20 images, or of which nothing would remain,
-/// are not split. Warns if the result is of little use, or if the splits overlap.
+/// Splits off about a tenth of the images as a test split, if there is none and options.holds_out() is true. A hash of
+/// each image's group or pixels (RawSplit::keys) decides, so adding images does not move the others. The exception is
+/// near duplicates, which are kept in one split; see keep_near_duplicates_together(). A dataset is not split if it has
+/// fewer than 20 images, or if no training image would remain. Warns if the split is poor or the splits overlap.
 ///
-/// The search needs all pixels. With `store`, they are decoded only once; its last call has the images of the result,
-/// but not all of its findings.
+/// The search for near duplicates reads all pixels. Pass `store` to decode them only once. Its last call receives the
+/// final splits, but findings may be added afterwards.
 RawSource hold_out(RawSource source, const ReadOptions& options = {}, const StoreSplits& store = {});
 
-/// Returns for each image whether its own key puts it into the test split, or an empty vector if hold_out() would not
-/// split.
+/// Returns for each image whether its hash assigns it to the test split, before near duplicates are considered. Returns
+/// an empty vector if hold_out() would not split the data.
 std::vector<bool> held_out_mask(const RawSplit& all);
 
-/// Returns the images of each site of Annotations::sites that has any, by the site's name.
+/// Divides the images by Annotations::sites, and returns the part of each site by its name. Omits sites without images.
 std::map<std::string, RawSplit> split_by_site(const RawSplit& all);
 
 /// Throws Error(kData) if the two splits differ in sample shape or class names. `Split` is Dataset or RawSplit.
@@ -52,19 +52,21 @@ void check_alike(const Split& train, const std::string& train_name, const Split&
   if (size(train) != size(test))
     fail(ErrorCode::kData, "expected test samples of {} as in {}, found {} in {}", size(train), train_name, size(test),
          test_name);
-  const auto &conditions = std::invoke(&Split::conditions, train),
-             &test_conditions = std::invoke(&Split::conditions, test);
-  if (!conditions != !test_conditions || (conditions && size(*conditions) != size(*test_conditions)))
+  const auto& conditions = std::invoke(&Split::conditions, train);
+  const auto& test_conditions = std::invoke(&Split::conditions, test);
+  const bool only_one_has_conditions = static_cast<bool>(conditions) != static_cast<bool>(test_conditions);
+  if (only_one_has_conditions || (conditions && size(*conditions) != size(*test_conditions)))
     fail(ErrorCode::kData, "expected the same kind of conditions in {} as in {}; convert both together", test_name,
          train_name);
-  const std::vector<std::string>&names = std::invoke(&Split::class_names, train),
-        &test_names = std::invoke(&Split::class_names, test);
+  const std::vector<std::string>& names = std::invoke(&Split::class_names, train);
+  const std::vector<std::string>& test_names = std::invoke(&Split::class_names, test);
   if (names.empty() || test_names.empty() || names == test_names) return;
-  const auto [one, other] = std::ranges::mismatch(names, test_names);
-  const auto called = [](const auto& names, auto at) { return at == names.end() ? "none" : "\"" + *at + "\""; };
+  const auto [train_class, test_class] = std::ranges::mismatch(names, test_names);
+  const auto quoted_name = [](const auto& names, auto at) { return at == names.end() ? "none" : "\"" + *at + "\""; };
   fail(ErrorCode::kData,
        "expected class {} to be {} as in {}, found {} in {}; both need the same class_names in one order",
-       one - names.begin(), called(names, one), train_name, called(test_names, other), test_name);
+       train_class - names.begin(), quoted_name(names, train_class), train_name, quoted_name(test_names, test_class),
+       test_name);
 }
 
 }  // namespace agon

@@ -26,34 +26,39 @@ bool has_stated_groups(const RawSplit& split) {
   return !split.annotations.groups.empty() && !split.annotations.groups_are_guessed;
 }
 
-/// Checks a column of names, which messages call `what`. Without stated groups, a value of up to `max_images` images
-/// may be one patient's.
+/// Throws Error(kData) if many `values` of a categorical column belong to a single patient each, and adds a warning to
+/// `split` if many are rare. A value is rare if at most 2 patients have it or, if the patients are unknown, at most
+/// `max_images` images. Messages call the column `what`, and end in `advice`.
 void check_categories(const PatientsByValue& values, int64_t patients, int64_t max_images, const std::string& what,
                       const char* advice, RawSplit& split) {
   constexpr int64_t kFewPatients = 5, kManyValues = 20;
   const auto held_by_at_most = [&](int64_t count) {
     return std::ranges::count_if(values, [&](const auto& value) { return std::ssize(value.second) <= count; });
   };
-  const int64_t own = held_by_at_most(1), rare = held_by_at_most(has_stated_groups(split) ? 2 : max_images);
-  const bool are_many_own = own >= (has_stated_groups(split) ? kFewPatients : kManyValues);
-  if (are_many_own && 4 * own > patients)
+  const int64_t unique = held_by_at_most(1);
+  const int64_t rare = held_by_at_most(has_stated_groups(split) ? 2 : max_images);
+  const bool are_many_unique = unique >= (has_stated_groups(split) ? kFewPatients : kManyValues);
+  if (are_many_unique && 4 * unique > patients)
     fail_for_identifier(what, split.name,
-                        fmt::format("{} of its {} values belong to one {} each", own, values.size(),
+                        fmt::format("{} of its {} values belong to one {} each", unique, values.size(),
                                     split.annotations.groups.empty() ? "image" : "patient"),
                         advice);
-  if (are_many_own || (rare >= kManyValues && 2 * rare > std::ssize(values)))
+  if (are_many_unique || (rare >= kManyValues && 2 * rare > std::ssize(values)))
     add_findings(split.findings,
                  {{Finding::kIdentifyingNames,
                    fmt::format("{} has {} rare values, which outputs record; check that they name no patients, and {}",
                                what, rare, advice)}});
 }
 
-/// Returns true for long integers of about one length, and for shorter ones of which each patient has another.
+/// Returns true if `values` look like record numbers: integers of at least six digits and similar magnitude, or shorter
+/// integers that correspond one-to-one to the patients.
 bool are_record_numbers(const PatientsByValue& values, int64_t patients, bool are_patients_stated) {
-  const float low = values.begin()->first, high = values.rbegin()->first;
+  const float low = values.begin()->first;
+  const float high = values.rbegin()->first;
   if (!std::ranges::all_of(values, [](const auto& value) { return value.first == std::floor(value.first); }))
     return false;
-  if (low >= 1e5 && high < 10 * low && (values.size() >= 10 || low > 0x1p24)) return true;  // Floats merge longer ones.
+  // Above 2^24, a float rounds different numbers to one value, so even a few distinct values count there.
+  if (low >= 1e5 && high < 10 * low && (values.size() >= 10 || low > 0x1p24)) return true;
   return are_patients_stated && high >= 1000 && patients >= 10 && std::ssize(values) == patients &&
          std::ranges::all_of(values, [](const auto& value) { return value.second.size() == 1; });
 }
@@ -61,21 +66,24 @@ bool are_record_numbers(const PatientsByValue& values, int64_t patients, bool ar
 }  // namespace
 
 bool names_patients(const std::string& name) {
-  const Words always = {"mrn",       "ssn",       "nhs",         "pid",       "dob",      "accession",
-                        "birthdate", "birthday",  "surname",     "firstname", "lastname", "fullname",
-                        "email",     "patientid", "patientname", "subjectid"};
-  // Otherwise it consists of the following alone, as "Patient ID" does, but not "Patient Age" or "class_name".
+  const Words identifiers = {"mrn",       "ssn",       "nhs",         "pid",       "dob",      "accession",
+                             "birthdate", "birthday",  "surname",     "firstname", "lastname", "fullname",
+                             "email",     "patientid", "patientname", "subjectid"};
+  // Any other name must consist only of the words below, as "Patient ID" does, but not "Patient Age" or "class_name".
   const Words people = {"patient", "patients", "subject", "participant", "person", "birth", "address"};
   const Words keys = {"name", "names", "id", "ids", "uid", "number", "no", "nr"};
-  const Words owners = {"pat",  "pt",    "first",  "last",   "full",      "given",
-                        "case", "study", "lesion", "record", "insurance", "phone"};
+  const Words qualifiers = {"pat",  "pt",    "first",  "last",   "full",      "given",
+                            "case", "study", "lesion", "record", "insurance", "phone"};
   const Words fillers = {"medical", "code", "key", "date", "of"};
   const Words words = words_of(name);
   const auto count = [&](const Words& list) {
     return std::ranges::count_if(words, [&](std::string_view word) { return is_among(ascii_lower(word), list); });
   };
-  return count(always) > 0 || (count(people) + count(keys) + count(owners) + count(fillers) == std::ssize(words) &&
-                               (count(people) > 0 || (count(keys) > 0 && count(owners) > 0)));
+  if (count(identifiers) > 0) return true;
+  const bool has_only_these_words =
+      count(people) + count(keys) + count(qualifiers) + count(fillers) == std::ssize(words);
+  const bool is_qualified_key = count(keys) > 0 && count(qualifiers) > 0;  // such as "case_id"
+  return has_only_these_words && (count(people) > 0 || is_qualified_key);
 }
 
 void check_not_identifier(const std::string& name, const std::string& source) {
@@ -102,16 +110,21 @@ void check_for_identifiers(RawSplit& split, const ReadOptions& options) {
                      "--labels none does so, and if they are classes, list them with --classes", split);
   check_categories(patients_by(annotations.sites), patients, /*max_images=*/12, "the site column",
                    "if they are sites, merge the small ones", split);
-  std::map<std::string, PatientsByValue> columns;  // A binary attribute is one value of its column.
-  for (size_t a = 0, A = annotations.attribute_names.size(); a < A; ++a) {
+  // Binary attributes such as "city=Rome" are regrouped into the categorical column from which they were encoded.
+  std::map<std::string, PatientsByValue> columns;
+  const size_t A = annotations.attribute_names.size();
+  for (size_t a = 0; a < A; ++a) {
     const std::string& name = annotations.attribute_names[a];
     PatientsByValue values;
     for (int64_t i = 0; i < split.count; ++i) values[annotations.attributes[i * A + a]].insert(groups[i]);
     if (are_record_numbers(values, patients, has_stated_groups(split)))
       fail_for_identifier("the attribute " + name, split.name, "they look like record numbers or dates",
                           "if it is a quantity, give it in a larger unit");
-    if (const size_t equals = name.find('='); values.contains(1) && values.size() == 1 + values.count(0))
-      columns[equals == name.npos ? "the list of attributes" : "the column " + name.substr(0, equals)][a] = values[1];
+    const bool is_binary = values.contains(1) && values.size() == 1 + values.count(0);
+    if (!is_binary) continue;
+    const size_t equals = name.find('=');
+    const std::string column = equals == name.npos ? "the list of attributes" : "the column " + name.substr(0, equals);
+    columns[column][a] = values[1];
   }
   for (const auto& [what, values] : columns)
     check_categories(values, patients, /*max_images=*/patients / 20, what,

@@ -1,5 +1,5 @@
-// The interface through which the core reaches the part datasets/import. The core alone decides when a step is needed,
-// so a build without the part reads a dataset exactly as a full build does, or fails.
+// The interface to the optional component datasets/import (AGON_IMPORT). The core decides when a step is needed, so a
+// build without that component either reads a dataset exactly as a full build does, or fails.
 #pragma once
 
 #include <filesystem>
@@ -13,7 +13,7 @@ struct Index;
 struct RawSource;
 struct ReadOptions;
 
-/// Lists the steps of reading that the part provides. Each is documented where the part declares it.
+/// Lists the functions that the optional component datasets/import provides. They are documented in its headers.
 struct ImportSteps {
   RawSource (*read_array_files)(const std::filesystem::path& path, const ReadOptions& options);
   void (*read_label_tables)(Index& index, const ReadOptions& options);
@@ -23,7 +23,7 @@ struct ImportSteps {
   const ImageCodec* (*open_imported_codec)(const std::string& format, std::string& reason);
 };
 
-/// Returns the steps that the part has registered during static initialization; null in a build without it.
+/// Returns the functions that datasets/import registers during static initialization; null in a build without it.
 const ImportSteps*& import_steps();
 
 /// Returns import_steps(). Throws Error(kUsage), saying that `task` needs AGON_IMPORT, if there are none.

@@ -35,7 +35,7 @@ constexpr const char* kVersionsAsClasses =
     "most images have a near duplicate in another class; if the classes are versions of the same images, name one with "
     "--images, and perhaps another with --conditions";
 
-/// Returns the tenth into which a key puts its images. The tenth 0 is held out.
+/// Hashes the key of an image to one of ten buckets. The images in bucket 0 are held out.
 int tenth_of(uint64_t key) {
   constexpr uint64_t kHashKey = 0x68656c642d6f7574;  // "held-out"; another value would change every split
   const uint64_t both[] = {kHashKey, key};
@@ -69,10 +69,10 @@ void check_split(RawSplit& train, const RawSplit& test) {
   else if (4 * test.count > all)
     warn_about_split(
         train, fmt::format("it has so few patients or volumes that {} of its {} images are held out", test.count, all));
-  const auto check = [&](const char* kind, const std::vector<int32_t>& trained, const std::vector<int32_t>& held,
+  const auto check = [&](const char* kind, const std::vector<int32_t>& training, const std::vector<int32_t>& held_out,
                          const std::vector<std::string>& names) {
-    std::set<int32_t> lost(held.begin(), held.end());
-    for (const int32_t index : trained) lost.erase(index);
+    std::set<int32_t> lost(held_out.begin(), held_out.end());
+    for (const int32_t index : training) lost.erase(index);
     if (!lost.empty())
       warn_about_split(train, fmt::format("all images of the {} \"{}\"{} are held out", kind, names[*lost.begin()],
                                           lost.size() > 1 ? fmt::format(" and of {} more", lost.size() - 1) : ""));
@@ -110,20 +110,24 @@ RawSource stored(RawSource source, const StoreSplits& store) {
   return source;
 }
 
-/// Divides `all` again, with near duplicates on one side. `first` is its division by `chosen`, and supplies the pixels.
-/// Returns nothing if no useful split remains, as for a single video.
+/// Divides `all` into a training and a test split again, now with near duplicates kept together. `first` is the earlier
+/// division by `chosen`, whose decoded pixels are reused. Returns nullopt if no test split of a useful size results, as
+/// for the frames of a single video.
 std::optional<RawSource> divided_again(RawSplit all, const std::vector<bool>& chosen, const RawSource& first) {
-  std::vector<int32_t> places;
-  for (int32_t next[2] = {}; const bool is_held : chosen) places.push_back(next[is_held]++);
+  std::vector<int32_t> places;  // each image's index in its split of `first`
+  int32_t train_count = 0;
+  int32_t test_count = 0;
+  for (const bool is_held : chosen) places.push_back(is_held ? test_count++ : train_count++);
   all.image = [places, chosen, train = first.train.image, test = first.test->image](int64_t i, uint8_t* pixels) {
     (chosen[i] ? test : train)(places[i], pixels);
   };
-  for (int tenth = 0; tenth < 10; ++tenth) {  // Of a few large components, none may be in the first.
+  // With only a few large clusters of duplicates, hash bucket 0 may be empty or huge, so try each bucket in turn.
+  for (int tenth = 0; tenth < 10; ++tenth) {
     const std::vector<bool> held =
         keep_near_duplicates_together(all, split_keys(all), [&](uint64_t key) { return tenth_of(key) == tenth; });
-    if (const int64_t count = std::ranges::count(held, true);
-        count >= std::max<int64_t>(2, first.test->count / 2) && 2 * count <= all.count)
-      return divided(all, held);
+    const int64_t count = std::ranges::count(held, true);
+    const bool is_large_enough = count >= std::max<int64_t>(2, first.test->count / 2);
+    if (is_large_enough && 2 * count <= all.count) return divided(all, held);
   }
   return std::nullopt;
 }
@@ -137,7 +141,10 @@ DataSource in_memory(const RawSource& raw) {
 /// Applies hold_out() to `raw`, and returns it in memory.
 DataSource in_memory_with_test(RawSource& raw) {
   DataSource source;
-  raw = hold_out(std::move(raw), {}, [&](const RawSource& splits) { return source = in_memory(splits); });
+  raw = hold_out(std::move(raw), {}, [&](const RawSource& splits) {
+    source = in_memory(splits);
+    return source;
+  });
   source.train.add_findings(raw.train.findings);
   return source;
 }
@@ -164,7 +171,8 @@ Dataset with_classes(const Dataset& data, const ReadOptions& options) {
   return Dataset(std::move(contents));
 }
 
-/// Applies `options` to a packed or built-in dataset.
+/// Applies `options` to a packed or built-in dataset, and warns about options that apply only to raw files. The samples
+/// are copied only if the options change them.
 DataSource with_options(DataSource source, const std::string& path, const ReadOptions& options) {
   const Dataset& train = source.train;
   if (!options.classes.empty()) {
@@ -181,7 +189,7 @@ DataSource with_options(DataSource source, const std::string& path, const ReadOp
         path);
   if (!changes_samples(train, options)) {
     check_window_allowed(train.pixel_info(), options, path);
-    // Labels alone are not checked again: a small shard has classes of one image.
+    // Data with only labels are not checked for identifiers again: in a small shard, many classes have one image.
     if (!train.annotations().groups.empty() || !train.annotations().attributes.empty()) {
       RawSplit checked = unpacked(train);
       check_for_identifiers(checked, options);
@@ -192,6 +200,7 @@ DataSource with_options(DataSource source, const std::string& path, const ReadOp
   }
   if (train.is_float() && changes_shape(train, options))
     fail(ErrorCode::kUsage, "--size and --channels apply to images, but {} contains floats; remove them", path);
+  // Run the samples through read_raw(), which resizes, flips and converts them.
   const auto read = [&](const fs::path&, const ReadOptions&) {
     return RawSource{unpacked(train), source.test ? std::optional(unpacked(*source.test)) : std::nullopt};
   };
@@ -200,6 +209,7 @@ DataSource with_options(DataSource source, const std::string& path, const ReadOp
   return in_memory(read_raw({.read = read}, path, remaining));
 }
 
+/// Loads a packed file and its "-test" sibling. If there is no sibling and `with_test` is set, holds out a test split.
 DataSource load_packed(const std::string& path, const ReadOptions& options, bool with_test) {
   DataSource source{.train = read_packed(path)};
   const std::string sibling = test_sibling(path);
@@ -227,6 +237,7 @@ void check_exists(const std::string& path) {
          path, format_list(names), nearest(path, names));
 }
 
+/// Loads a built-in dataset, a packed file or a dataset in any other format. With --site-column, divides it into sites.
 DataSource read_source(const std::string& path_or_name, uint64_t seed, const ReadOptions& options, bool with_test) {
   const std::vector<std::string> names = synthetic_names();
   if (std::find(names.begin(), names.end(), path_or_name) != names.end())
@@ -288,11 +299,11 @@ std::vector<bool> held_out_mask(const RawSplit& all) {
 
 RawSource hold_out(RawSource source, const ReadOptions& options, const StoreSplits& store) {
   RawSplit& all = source.train;
-  const bool splits = options.holds_out() && !source.test && all.count >= kMinImagesToSplit;
-  if (splits) all.keys = [keys = split_keys(all)] { return keys; };
-  const std::vector<bool> chosen = splits ? held_out_mask(all) : std::vector<bool>();
+  const bool wants_split = options.holds_out() && !source.test && all.count >= kMinImagesToSplit;
+  if (wants_split) all.keys = [keys = split_keys(all)] { return keys; };  // Compute the keys only once.
+  const std::vector<bool> chosen = wants_split ? held_out_mask(all) : std::vector<bool>();
   if (chosen.empty()) {
-    if (splits)
+    if (wants_split)
       warn_about_split(
           all, "it has too few distinct images or patients to hold any out: scores are computed on training images");
     source = stored(std::move(source), store);
@@ -305,12 +316,14 @@ RawSource hold_out(RawSource source, const ReadOptions& options, const StoreSpli
   for (int64_t c = std::ssize(all.class_names); c < classes; ++c) all.class_names.push_back(std::to_string(c));
   RawSource split = stored(divided(all, chosen), store);
   NearDuplicates near = find_near_duplicates(split.train, *split.test);
+  // If most held-out images have a near duplicate in another class, the classes may be versions of the same images.
   const bool are_versions = near.relabeled > 4 && 3 * near.relabeled > 2 * near.examined;
   if (are_versions && !source.class_pattern.empty() && has_multiples_of_one_class(all))
     fail(ErrorCode::kData, "{}: {}; if they are classes, pass --images {}", all.name, kVersionsAsClasses,
          shell_quote(source.class_pattern));
-  // A few in a sample, as most large datasets have, are not worth a search of all held-out images.
-  if (near.found > (near.examined == split.test->count ? 0 : 2))
+  // Splitting again searches for all held-out images. If only a sample was examined, two hits are not worth that.
+  const int64_t tolerated = near.examined == split.test->count ? 0 : 2;
+  if (near.found > tolerated)
     if (const std::optional<RawSource> better = divided_again(all, chosen, split)) {
       split = stored(*better, store);
       near = find_near_duplicates(split.train, *split.test);
@@ -328,7 +341,7 @@ std::map<std::string, RawSplit> split_by_site(const RawSplit& all) {
   const Annotations& annotations = all.annotations;
   for (int32_t site = 0; site < std::ssize(annotations.site_names); ++site) {
     std::vector<bool> chosen;
-    for (const int32_t own : annotations.sites) chosen.push_back(own == site);
+    for (const int32_t site_of_image : annotations.sites) chosen.push_back(site_of_image == site);
     RawSplit part = part_of_split(all, chosen, true);
     part.annotations.sites.clear();  // A site's data do not name the others.
     part.annotations.site_names.clear();

@@ -14,7 +14,8 @@ namespace {
 
 namespace fs = std::filesystem;
 
-/// Counts the files of one sample each in the folder `path` that the format `kind` may leave out: images, .npy files.
+/// Counts the image files and the .npy files in the folder `path` that reading it in the format `kind` may leave out.
+/// Generated samples do not count. Returns {images, arrays}.
 std::pair<int64_t, int64_t> count_sample_files(const fs::path& path, const std::string& kind) {
   const FileTree tree = open_file_tree(path);
   const bool is_celeba = fs::absolute(path / "").lexically_normal().parent_path().filename() == "img_align_celeba";
@@ -22,11 +23,14 @@ std::pair<int64_t, int64_t> count_sample_files(const fs::path& path, const std::
   for (const FileTree::File& file : tree.files) try {
       if ((kind != "folder" || file.path.ends_with(".npy")) && is_generated_file(tree, file.path)) continue;
       if (kind == "celeba" && (is_celeba || file.path.starts_with("img_align_celeba/"))) continue;
-      if (file.path.ends_with(".npy"))
-        arrays += kind != "arrays" || file.path.find('/') != std::string::npos ||
-                  ArrayName(fs::path(file.path).stem()).role == ArrayName::kUnknown;
-      else
-        images += is_image_file(tree, file);
+      if (file.path.ends_with(".npy")) {
+        // The format "arrays" reads the files at the top whose names have a role, such as x_train.npy.
+        const bool is_read = kind == "arrays" && file.path.find('/') == std::string::npos &&
+                             ArrayName(fs::path(file.path).stem()).role != ArrayName::kUnknown;
+        if (!is_read) ++arrays;
+      } else if (is_image_file(tree, file)) {
+        ++images;
+      }
     } catch (const Error&) {  // an unreadable file is no data
     }
   return {images, arrays};
@@ -43,8 +47,12 @@ OtherData find_other_data(const fs::path& path, const std::string& kind) {
     found.push_back(fmt::format("{} image file{}", images, images == 1 ? "" : "s"));
     other.samples = images;
   }
-  // Images may have an array each, such as a mask, and arrays a few companions, such as mean.npy and std.npy.
-  if (kind != "npy-folder" && arrays > (kind == "folder" ? 2 * images : kind == "arrays" ? 4 : 1)) {
+  // Some .npy files are no sign of a second dataset: images may have arrays such as masks, and a dataset of arrays may
+  // have companions such as mean.npy and std.npy.
+  int64_t tolerated_arrays = 1;
+  if (kind == "folder") tolerated_arrays = 2 * images;
+  if (kind == "arrays") tolerated_arrays = 4;
+  if (kind != "npy-folder" && arrays > tolerated_arrays) {
     found.push_back(fmt::format("{} .npy files", arrays));
     other.samples += arrays;
   }

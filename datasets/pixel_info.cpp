@@ -20,12 +20,15 @@ namespace {
 
 constexpr size_t kMaxPropertyBytes = 64;
 
+/// Returns true if either window is missing, or if their ends differ by more than 2% of the first one's width.
 bool windows_differ(const PixelInfo& one, const PixelInfo& other) {
-  const std::optional<Window>&a = one.window, &b = other.window;
+  const std::optional<Window>& a = one.window;
+  const std::optional<Window>& b = other.window;
   return !a || !b || std::max(std::abs(a->low - b->low), std::abs(a->high - b->high)) > 0.02 * (a->high - a->low);
 }
 
-/// Tells 0 to 1 from -1 to 1 and 0 to 255, 12 bits from 16, and Hounsfield units from stored values.
+/// Returns true if the ranges of values suggest different units: one is over ten times as wide (12 and 16 bits), or
+/// only one has large negative values (Hounsfield units and stored values).
 bool scales_differ(const PixelInfo& one, const PixelInfo& other) {
   const Window a = *one.values, b = *other.values;
   const auto exceeds = [](const Window& x, const Window& y) {
@@ -38,7 +41,7 @@ bool sizes_differ(const PixelInfo& one, const PixelInfo& other) {
   return one.field_of_view > 2 * other.field_of_view || other.field_of_view > 2 * one.field_of_view;
 }
 
-/// Shows one property of a dataset in messages.
+/// Describes one property of a PixelInfo, and how messages present it.
 struct PixelProperty {
   const char* name;
   std::string value;  ///< empty: not recorded
@@ -49,29 +52,32 @@ struct PixelProperty {
   bool (*differ)(const PixelInfo&, const PixelInfo&) = nullptr;
 };
 
+/// Returns all properties of `info` that are shown to the user or compared between datasets, in a fixed order.
 std::vector<PixelProperty> properties_of(const PixelInfo& info) {
   constexpr const char* kOneKind = "check that both hold the same kind of images";
-  const auto unless = [](double value, double absent) { return value == absent ? "" : fmt::format("{:g}", value); };
-  const std::string window = info.window                ? window_text(*info.window)
-                             : info.has_several_windows ? "each file's own"
-                                                        : "";
+  const auto unless_default = [](double value, double absent) {
+    return value == absent ? "" : fmt::format("{:g}", value);
+  };
+  std::string window = info.has_several_windows ? "each file's own" : "";
+  if (info.window) window = window_text(*info.window);
   return {
-      {"slice axis", unless(info.slice_axis, 2), "--slice-axis", "check that both are cut in the same plane", "2"},
-      {"depth", unless(info.depth, 0), "--depth", "read both as volumes, or both as images", "not given"},
+      {"slice axis", unless_default(info.slice_axis, 2), "--slice-axis", "check that both are cut in the same plane",
+       "2"},
+      {"depth", unless_default(info.depth, 0), "--depth", "read both as volumes, or both as images", "not given"},
       {"window", window, "the window", "if their units are the same, read both with one --window",
        "none (8-bit images)", windows_differ},
       {"resize", info.resize ? resize_name(*info.resize) : "", "the resize mode", "read both with one --resize"},
       {"values", info.values ? fmt::format("{:g}:{:g}", info.values->low, info.values->high) : "",
        "the range of values", "check that both have the same units and bit depth", "", scales_differ},
       {"color", info.was_gray ? "gray" : "", "the source", "--channels 1 reads both as gray", "in color"},
-      {"bands", unless(info.bands, 0), "the number of bands", kOneKind, "none (gray or color images)"},
+      {"bands", unless_default(info.bands, 0), "the number of bands", kOneKind, "none (gray or color images)"},
       {"modality", info.modality, "the modality", kOneKind},
       {"units", info.units, "the unit", "convert them to one unit"},
       {"intent", info.intent, "the presentation intent", kOneKind},
       {"orientation", info.orientation, "the orientation (to the right, then down)",
        "reorient them, or check --slice-axis"},
-      {"field of view", unless(info.field_of_view, 0), "the field of view in mm", "crop them to the same region", "",
-       sizes_differ},
+      {"field of view", unless_default(info.field_of_view, 0), "the field of view in mm",
+       "crop them to the same region", "", sizes_differ},
       {"contrasts", info.contrasts, "the list of contrasts",
        "channels are matched by position, so check that each means the same"},
       {"mask classes", info.mask_classes, "the meaning of the masks' values",
@@ -153,6 +159,7 @@ PixelInfo PixelInfo::from_json(const std::string& text, const std::string& sourc
   PixelInfo info;
   if (text.empty()) return info;
   const UntrustedJson json = UntrustedJson::parse(text, "the description of the pixels in " + source);
+  // Each known member is removed from `members` as it is parsed. Any that remain are rejected.
   std::map<std::string, UntrustedJson> members = json.members();
   for (const auto& [name, member] : kPixelRanges)
     if (const auto found = members.extract(name)) {
@@ -195,15 +202,21 @@ std::string names_text(const std::vector<std::string>& names) {
 std::vector<std::string> pixel_differences(const PixelInfo& one, const std::string& one_place, const PixelInfo& other,
                                            const std::string& other_place) {
   std::vector<std::string> messages;
-  const std::vector<PixelProperty> own = properties_of(one), others = properties_of(other);
+  const std::vector<PixelProperty> properties = properties_of(one);
+  const std::vector<PixelProperty> other_properties = properties_of(other);
   const auto shown = [](const PixelProperty& property) {
     return property.value.empty() ? property.absent : property.value;
   };
-  for (size_t i = 0; i < own.size(); ++i)
-    if (const std::string a = shown(own[i]), b = shown(others[i]);
-        !a.empty() && !b.empty() && a != b && (!own[i].differ || own[i].differ(one, other)))
-      messages.push_back(
-          fmt::format("{} is {} in {}, but {} in {}; {}", own[i].title, a, one_place, b, other_place, own[i].advice));
+  for (size_t i = 0; i < properties.size(); ++i) {
+    const PixelProperty& property = properties[i];
+    const std::string a = shown(property);
+    const std::string b = shown(other_properties[i]);
+    if (a.empty() || b.empty() || a == b) continue;
+    const bool matters = !property.differ || property.differ(one, other);
+    if (matters)
+      messages.push_back(fmt::format("{} is {} in {}, but {} in {}; {}", property.title, a, one_place, b, other_place,
+                                     property.advice));
+  }
   return messages;
 }
 

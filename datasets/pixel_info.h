@@ -27,9 +27,9 @@ enum class Resize {
 
 /// Describes how the samples of a dataset relate to its source. Packed files, generators and sites record it.
 struct PixelInfo {
-  std::optional<Window> window;      ///< of images of more than 8 bits, if all have the same
-  bool has_several_windows = false;  ///< the files, the contrasts or the sites have a window each
-  bool window_is_from_data = false;  ///< a window, also that of float samples, was computed from the values
+  std::optional<Window> window;      ///< the window of images of more than 8 bits, if all share one
+  bool has_several_windows = false;  ///< the window differs between files, contrasts or sites
+  bool window_is_from_data = false;  ///< a window was computed from the values, instead of being given
   std::optional<Window> values;      ///< lowest and highest value in the source; see rounded_range()
   std::optional<Resize> resize;      ///< empty if the aspect ratio was kept
   int slice_axis = 2;                ///< the axis along which volumes were cut
@@ -54,7 +54,8 @@ struct PixelInfo {
   bool is_color_or_gray(int64_t channels) const;
   /// Returns true if every property that is known in `other` is known here too.
   bool covers(const PixelInfo& other) const;
-  /// Returns only what turns samples back into the source's values, and may be released with a generator.
+  /// Returns a copy with only the properties that are needed to convert samples back to the source's values. These may
+  /// be published with a generator.
   PixelInfo released() const;
   /// Returns a line for people, such as "Pixels: window = -160:240; modality = CT", or "" if there is nothing to show.
   std::string text() const;

@@ -16,7 +16,8 @@ const char* resize_name(Resize mode);
 
 /// Rounds a range to two significant digits, so that it reveals no single value.
 Window rounded_range(const Window& range);
-/// Formats names for a PixelInfo, in lowercase. A list that is long or not ASCII is cut, and ends in its hash.
+/// Joins `names` with commas, in lowercase, for a text of PixelInfo. A list that is too long or not ASCII is shortened,
+/// and ends in a hash of the full list.
 std::string names_text(const std::vector<std::string>& names);
 
 /// Returns one message for each property in which two datasets differ so much that equal pixels mean different things.

@@ -32,6 +32,7 @@ int64_t parse_side(std::string_view side, const std::string& size) {
   return pixels;
 }
 
+/// Parses the value of --window: "LOW:HIGH" or "each". Throws Error(kUsage) if it is invalid.
 WindowOption parse_window(const std::string& text) {
   if (text == "each") return WindowOfEachFile();
   const size_t colon = text.find(':');
@@ -42,6 +43,7 @@ WindowOption parse_window(const std::string& text) {
   return window;
 }
 
+/// Parses the value of --classes. Throws Error(kUsage) if a name is empty or repeated.
 std::vector<std::string> parse_classes(const std::string& text) {
   std::vector<std::string> names;
   for (const std::string& name : split_list(text)) {
@@ -53,6 +55,8 @@ std::vector<std::string> parse_classes(const std::string& text) {
   return names;
 }
 
+/// Parses a comma-separated list of distinct integers or #rrggbb colors. Throws Error(kUsage), naming `flag`, if it is
+/// invalid.
 std::vector<int32_t> parse_mask_values(const char* flag, const std::string& text) {
   std::vector<int32_t> values;
   for (const std::string& item : split_list(text)) {

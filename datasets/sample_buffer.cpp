@@ -17,6 +17,7 @@ constexpr size_t kMaxBytesOnHeap = 256 << 20, kMinBytesOnDisk = 1 << 20;
 
 std::atomic<size_t> sample_bytes_on_heap = 0;  // The limit is that of the process, which may have many datasets.
 
+/// Allocates `size` zero bytes on the heap, or in a memory-mapped temporary file if the heap budget is used up.
 std::shared_ptr<uint8_t> allocate_samples(size_t size) {
   if (!SampleBuffer::fits_in_memory(size)) return TemporaryFile("the decoded samples").map(size);
   auto* const memory = static_cast<uint8_t*>(std::calloc(std::max<size_t>(size, 1), 1));

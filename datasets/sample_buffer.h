@@ -8,14 +8,14 @@
 
 namespace agon {
 
-/// Holds contiguous bytes, like a std::vector. A process keeps 256 MiB of them on the heap, or a quarter of `ulimit -d`
-/// or of the available memory if that is less. Further buffers of at least 1 MiB are memory-mapped temporary files,
-/// which the kernel pages in and out. These have no name, so no other user can open them, and they vanish however the
-/// process ends.
+/// Holds contiguous bytes, like a std::vector, but spills to disk. The buffers of a process share a heap budget of
+/// 256 MiB, or a quarter of `ulimit -d` or of the available memory if that is less. Beyond that budget, buffers of at
+/// least 1 MiB are memory-mapped temporary files. These files have no name, so other users cannot open them, and they
+/// are deleted even if the process crashes.
 class SampleBuffer {
  public:
   SampleBuffer() = default;
-  /// Allocates `size` zeros, aligned for any number. Throws Error(kRun) if the temporary folder has no room.
+  /// Allocates `size` zero bytes, aligned for any numeric type. Throws Error(kRun) if the temporary folder has no room.
   explicit SampleBuffer(size_t size);
   /// Copies `bytes`.
   explicit SampleBuffer(std::span<const uint8_t> bytes) { append(bytes); }

@@ -10,7 +10,7 @@ namespace agon {
 /// Describes how float samples [channels, height, width] in [-1, 1] map to the array that they were read from.
 struct SampleUnits {
   std::vector<std::array<double, 2>> windows;  ///< [channels], the values that -1 and 1 stand for; empty: not scaled
-  std::vector<int64_t> shape;                  ///< one sample in the array
+  std::vector<int64_t> shape;                  ///< shape of one sample in the source array
 
   bool operator==(const SampleUnits&) const = default;
 

@@ -65,12 +65,12 @@ ClassNames class_names_of(const Dataset& data) {
   return names;
 }
 
-/// Returns true if each label of `own` means the same in `all`.
+/// Returns true if the class list `own` is a prefix of `all`, so that its labels need no renumbering.
 bool keeps_labels(const ClassNames& own, const ClassNames& all) {
   return own.size() <= all.size() && std::equal(own.begin(), own.end(), all.begin());
 }
 
-/// Returns for each of the classes `own` its label in `all`, which must contain them.
+/// Maps each class name in `own` to its index in `all`, which must contain all of these names.
 std::vector<int32_t> labels_in(const ClassNames& own, const ClassNames& all) {
   std::vector<int32_t> labels(own.size());
   std::iota(labels.begin(), labels.end(), 0);
@@ -83,34 +83,40 @@ std::vector<int32_t> labels_in(const ClassNames& own, const ClassNames& all) {
 
 /// Concatenates the annotations of the `count` samples of `parts`, with the mask values and the attributes of `info`.
 Annotations concatenate_annotations(const std::vector<Dataset>& parts, int64_t count, const AnnotationInfo& info) {
-  Annotations all{.mask_values = info.mask_values, .attribute_names = info.attribute_names()};
+  Annotations merged{.mask_values = info.mask_values, .attribute_names = info.attribute_names()};
   const int64_t area = parts.front().height() * parts.front().width();
-  if (!info.mask_values.empty()) all.masks = std::make_shared<SampleBuffer>(count * area);
-  std::vector<uint64_t> keys;
+  if (!info.mask_values.empty()) merged.masks = std::make_shared<SampleBuffer>(count * area);
+  std::vector<uint64_t> keys;  // the group of each sample so far, distinct between parts; 0: none
   for (const Dataset& part : parts) {
-    const Annotations& own = part.annotations();
-    if (all.masks && own.masks)
-      std::transform(own.masks->begin(), own.masks->end(), all.masks->begin() + keys.size() * area, [&](uint8_t value) {
-        if (own.ignores(value)) return all.ignores(value) ? value : uint8_t{0};
-        return respell_mask_value(value, info.mask_values);
-      });
+    const Annotations& annotations = part.annotations();
+    if (merged.masks && annotations.masks)
+      std::transform(annotations.masks->begin(), annotations.masks->end(), merged.masks->begin() + keys.size() * area,
+                     [&](uint8_t value) {
+                       if (annotations.ignores(value)) return merged.ignores(value) ? value : uint8_t{0};
+                       return respell_mask_value(value, info.mask_values);
+                     });
     std::vector<size_t> columns;
-    for (const std::string& name : all.attribute_names)
-      columns.push_back(std::ranges::find(own.attribute_names, name) - own.attribute_names.begin());
-    for (size_t i = 0, A = own.attribute_names.size(), before = keys.size(); std::cmp_less(i, part.count()); ++i) {
-      for (const size_t column : columns) all.attributes.push_back(column < A ? own.attributes[i * A + column] : 0);
-      keys.push_back(own.groups.empty() ? 0 : 1 + before + own.groups[i]);
+    for (const std::string& name : merged.attribute_names)
+      columns.push_back(std::ranges::find(annotations.attribute_names, name) - annotations.attribute_names.begin());
+    const size_t A = annotations.attribute_names.size();
+    const size_t samples_before = keys.size();
+    for (size_t i = 0; std::cmp_less(i, part.count()); ++i) {
+      // An attribute that this part lacks is 0.
+      for (const size_t column : columns)
+        merged.attributes.push_back(column < A ? annotations.attributes[i * A + column] : 0);
+      keys.push_back(annotations.groups.empty() ? 0 : 1 + samples_before + annotations.groups[i]);
     }
   }
-  if (std::ranges::max(keys) == 0) return all;
-  all.groups = detail::number_groups(keys);
-  all.groups_are_guessed = std::ranges::any_of(parts, [](const Dataset& part) {
+  if (std::ranges::max(keys) == 0) return merged;
+  merged.groups = detail::number_groups(keys);
+  merged.groups_are_guessed = std::ranges::any_of(parts, [](const Dataset& part) {
     return part.annotations().groups.empty() || part.annotations().groups_are_guessed;
   });
-  return all;
+  return merged;
 }
 
-/// Concatenates datasets, with the classes and annotations of `merged`. The samples of a single one are not copied.
+/// Concatenates datasets, and converts their labels, masks and attributes to those that `merged` describes. If there is
+/// only one part, its samples are shared, not copied.
 Dataset concatenate(const std::vector<Dataset>& parts, const DatasetMetadata& merged) {
   const Dataset& first = parts.front();
   const ClassNames& classes = merged.classes;
@@ -130,13 +136,14 @@ Dataset concatenate(const std::vector<Dataset>& parts, const DatasetMetadata& me
     const std::vector<int32_t> labels = labels_in(class_names_of(part), classes);
     for (const int32_t label : part.labels()) all.labels.push_back(labels[label]);
   }
+  // Points `all_values` to the concatenated values_of(part), which are either images or floats.
   const auto append = [&]<class T>(const T*& all_values, auto values_of) {
     all_values = values_of(first);
     all.storage = std::make_shared<Dataset>(first);
     if (parts.size() == 1) return;
     const auto memory = std::make_shared<SampleBuffer>(all.count * first.values_per_item() * sizeof(T));
-    for (T* to = memory->as<T>(); const Dataset& part : parts)
-      to = std::copy_n(values_of(part), part.count() * part.values_per_item(), to);
+    T* to = memory->as<T>();
+    for (const Dataset& part : parts) to = std::copy_n(values_of(part), part.count() * part.values_per_item(), to);
     all_values = memory->as<T>();
     all.storage = memory;
   };
@@ -155,12 +162,10 @@ Dataset concatenate(const std::vector<Dataset>& parts, const DatasetMetadata& me
 }
 
 std::string shape_text(const DatasetMetadata& site) {
-  return fmt::format("{}{} of {} x {} x {}{}", site.classes.empty() ? "unlabeled " : "labeled ",
-                     !site.points                    ? "images"
-                     : site.height * site.width == 1 ? "points"
-                                                     : "float samples",
-                     site.channels, site.height, site.width,
-                     site.conditions ? " with conditions of " + site.conditions->text() : "");
+  const char* kind = "images";
+  if (site.points) kind = site.height * site.width == 1 ? "points" : "float samples";
+  return fmt::format("{}{} of {} x {} x {}{}", site.classes.empty() ? "unlabeled " : "labeled ", kind, site.channels,
+                     site.height, site.width, site.conditions ? " with conditions of " + site.conditions->text() : "");
 }
 
 /// Throws Error(kData) if two datasets differ in sample shape or type, or if only one has labels.
@@ -176,39 +181,41 @@ void check_compatible(const DatasetMetadata& known, const std::string& known_pla
          known.units.to_json(), known_place, found.units.to_json(), place);
 }
 
+/// Returns the metadata of `data` as the dataset of a single worker, without a site name.
 DatasetMetadata metadata_of(const Dataset& data) {
-  DatasetMetadata one{.channels = data.channels(),
-                      .height = data.height(),
-                      .width = data.width(),
-                      .points = data.is_float(),
-                      .workers = {data.classes() > 0 ? data.class_counts() : std::vector{data.count()}},
-                      .checksum = data.checksum(),
-                      .checksums = {data.checksum()},
-                      .units = units_of(data),
-                      .pixels = data.pixel_info(),
-                      .annotations = AnnotationInfo::of(data.annotations(), data.labels()),
-                      .warnings = warning_kinds(data.findings()),
-                      .conditions = condition_shape(data)};
-  one.classes = class_names_of(data);
-  return one;
+  DatasetMetadata metadata{.channels = data.channels(),
+                           .height = data.height(),
+                           .width = data.width(),
+                           .points = data.is_float(),
+                           .workers = {data.classes() > 0 ? data.class_counts() : std::vector{data.count()}},
+                           .checksum = data.checksum(),
+                           .checksums = {data.checksum()},
+                           .units = units_of(data),
+                           .pixels = data.pixel_info(),
+                           .annotations = AnnotationInfo::of(data.annotations(), data.labels()),
+                           .warnings = warning_kinds(data.findings()),
+                           .conditions = condition_shape(data)};
+  metadata.classes = class_names_of(data);
+  return metadata;
 }
 
-// Metadata from a peer is only a claim, so everything that is allocated from it has a bound.
+// Metadata from a peer is untrusted, so every size that leads to an allocation is bounded.
 constexpr int64_t kMaxMetadataBytes = 1 << 20;
 constexpr int64_t kMaxClaimedValues = 1 << 24;
 constexpr int64_t kMaxClaimedClasses = 1 << 15;
 constexpr int64_t kMaxClaimedWorkers = 1 << 12;
 constexpr int64_t kMaxClassCounts = 1 << 22;  // of all sites together
 
-/// Throws Error(kData) if sites have more than `max` of `what`.
+/// Throws Error(kData) if `count`, a number of `what` in the metadata of sites, exceeds `max`.
 void check_claim(const char* what, double count, int64_t max) {
   if (count > static_cast<double>(max))
     fail(ErrorCode::kData, "expected at most {} {} in the dataset metadata of sites, got {:.0f}; use a smaller dataset",
          max, what, count);
 }
 
-/// Returns the classes of all `parts`: the longest list if the others are its beginnings, else the sorted union. Throws
-/// Error(kData) if names are evidently not meant to differ. `places` [parts] are for messages.
+/// Returns the classes of all `parts`: the longest list if all others are prefixes of it, else the sorted union. Throws
+/// Error(kData) if one part has names where another has numbers, or if two parts spell a class differently. `places`
+/// names each part in messages.
 ClassNames common_classes(const std::vector<DatasetMetadata>& parts, const std::vector<std::string>& places) {
   const ClassNames& longest =
       std::ranges::max_element(parts, {}, [](const auto& part) { return part.classes.size(); })->classes;
@@ -220,13 +227,15 @@ ClassNames common_classes(const std::vector<DatasetMetadata>& parts, const std::
   std::set<std::string> all;
   std::map<std::string, std::pair<std::string, size_t>> spellings;  // by name_key(): the first one, and its part
   for (size_t i = 0; i < parts.size(); ++i) {
-    const ClassNames& own = parts[i].classes;
-    if (named != parts.end() && std::ranges::all_of(own, is_numeric_class))
+    const ClassNames& part_classes = parts[i].classes;
+    if (named != parts.end() && std::ranges::all_of(part_classes, is_numeric_class))
       fail(ErrorCode::kData, "expected class names such as \"{}\" in {}, found only numbers in {}; name its classes",
            named->classes.front(), places[named - parts.begin()], places[i]);
-    for (const std::string& name : own) {
+    for (const std::string& name : part_classes) {
       const auto& [first, part] = spellings.try_emplace(name_key(name), name, i).first->second;
-      if (all.insert(name).second && part != i && std::ranges::count(own, first) == 0)
+      const bool is_new_name = all.insert(name).second;
+      // Two spellings are an error, unless this part has both, and so means two classes.
+      if (is_new_name && part != i && std::ranges::count(part_classes, first) == 0)
         fail(ErrorCode::kData,
              "found the class \"{}\" in {}, but \"{}\" in {}; classes are matched by name, so rename one", first,
              places[part], name, places[i]);
@@ -235,7 +244,8 @@ ClassNames common_classes(const std::vector<DatasetMetadata>& parts, const std::
   return sorted_class_names(all);
 }
 
-/// Returns the values of the masks of all `parts`. Throws Error(kData) unless they evidently mean the same.
+/// Returns the mask values that all `parts` share. Binary masks with different foreground values become {0, 1}. Throws
+/// Error(kData) if the values differ in any other way, or if only some parts have masks.
 std::vector<uint8_t> common_mask_values(const std::vector<DatasetMetadata>& parts,
                                         const std::vector<std::string>& places) {
   const auto values_of = [&](size_t i) -> const std::vector<uint8_t>& { return parts[i].annotations.mask_values; };
@@ -244,64 +254,66 @@ std::vector<uint8_t> common_mask_values(const std::vector<DatasetMetadata>& part
     if (values_of(i).size() > values_of(fullest).size()) fullest = i;
   std::vector<uint8_t> common = values_of(fullest);
   for (size_t i = 0; i < parts.size(); ++i) {
-    const std::vector<uint8_t>& own = values_of(i);
-    if (own == common || own.size() == 1) continue;  // Without foreground, there is nothing to disagree on.
-    if (own.empty())
+    const std::vector<uint8_t>& values = values_of(i);
+    if (values == common || values.size() == 1) continue;  // Without foreground, there is nothing to disagree on.
+    if (values.empty())
       fail(ErrorCode::kData, "expected masks as in {}, found none in {}; add them, or pass --masks none everywhere",
            places[fullest], places[i]);
-    if (!is_binary_mask(own) || !is_binary_mask(common))
+    if (!is_binary_mask(values) || !is_binary_mask(common))
       fail(
           ErrorCode::kData,
           "the masks of {} have the values {}, but those of {} have {}; at each, list the values of all classes in one "
           "order with --mask-classes, also of those that it lacks, or merge them with --mask-threshold 1",
-          places[fullest], fmt::join(values_of(fullest), ","), places[i], fmt::join(own, ","));
+          places[fullest], fmt::join(values_of(fullest), ","), places[i], fmt::join(values, ","));
     common[1] = 1;
   }
   return common;
 }
 
-/// Returns the index of the attribute `name` in `info`, or the number of its attributes if it has no such one.
+/// Returns the index of the attribute `name` in `info`, or info.attributes.size() if there is none.
 size_t index_of_attribute(const AnnotationInfo& info, const std::string& name) {
   return std::ranges::find(info.attributes, name, &AnnotationInfo::Attribute::name) - info.attributes.begin();
 }
 
-/// Adds the attributes of `part` that are new to `all`, and merges the kinds of the others.
+/// Adds the attributes of `part` that `all` lacks, and merges is_number and is_integer of those that it has.
 void add_attribute_kinds(const AnnotationInfo& part, AnnotationInfo& all) {
-  for (const AnnotationInfo::Attribute& own : part.attributes) {
-    const size_t a = index_of_attribute(all, own.name);
+  for (const AnnotationInfo::Attribute& attribute : part.attributes) {
+    const size_t a = index_of_attribute(all, attribute.name);
     if (a == all.attributes.size())
-      all.attributes.push_back({.name = own.name, .low = own.low, .high = own.high, .is_integer = true});
+      all.attributes.push_back(
+          {.name = attribute.name, .low = attribute.low, .high = attribute.high, .is_integer = true});
     check_claim("attributes", static_cast<double>(all.attributes.size()), kMaxAttributes);
-    all.attributes[a].is_number |= own.is_number;
-    all.attributes[a].is_integer &= own.is_integer;
+    all.attributes[a].is_number |= attribute.is_number;
+    all.attributes[a].is_integer &= attribute.is_integer;
   }
 }
 
-/// Adds the components and statistics of the part `own` at `place` to `all`, where each deviation is still a mean
-/// square. `labels` are its classes in `all`, and `total` is the number of samples in all parts.
-void add_attribute_statistics(const AnnotationInfo& own, const std::vector<int32_t>& labels, double total,
+/// Accumulates the mixture components and attribute statistics of one part into `all`. The deviations in `all` hold
+/// mean squares until merge_annotations() finishes. `labels` maps the part's labels to the merged ones, `total` is the
+/// number of samples in all parts, and `place` names the part in messages.
+void add_attribute_statistics(const AnnotationInfo& part, const std::vector<int32_t>& labels, double total,
                               const std::string& place, AnnotationInfo& all) {
   using Attribute = AnnotationInfo::Attribute;
   const size_t first = all.components.size();
   double share = 0;
-  for (const AnnotationInfo::Component& component : own.components) {
+  for (const AnnotationInfo::Component& component : part.components) {
     all.components.push_back({labels.at(component.label), component.count});
     share += component.count / total;
   }
   for (Attribute& merged : all.attributes) {
-    const size_t a = index_of_attribute(own, merged.name);
-    const bool is_present = a < own.attributes.size();
-    if (!is_present && (merged.is_number || own.attributes.empty()))
+    const size_t a = index_of_attribute(part, merged.name);
+    const bool is_present = a < part.attributes.size();
+    if (!is_present && (merged.is_number || part.attributes.empty()))
       fail(ErrorCode::kData,
            "expected the attribute \"{}\" in {} as in the others; add it, or pass --attributes none everywhere",
            merged.name, place);
-    const Attribute one = is_present ? own.attributes[a] : Attribute();
-    merged.mean += share * one.mean;
-    merged.deviation += share * (one.deviation * one.deviation + one.mean * one.mean);  // the mean square, for now
-    merged.low = std::min(merged.low, one.low);
-    merged.high = std::max(merged.high, one.high);
-    for (size_t c = 0; c < own.components.size(); ++c)
-      all.components[first + c].means.push_back(is_present ? own.components[c].means[a] : 0);
+    const Attribute attribute = is_present ? part.attributes[a] : Attribute();
+    merged.mean += share * attribute.mean;
+    merged.deviation += share * (attribute.deviation * attribute.deviation + attribute.mean * attribute.mean);
+    merged.low = std::min(merged.low, attribute.low);
+    merged.high = std::max(merged.high, attribute.high);
+    for (size_t c = 0; c < part.components.size(); ++c)
+      all.components[first + c].means.push_back(is_present ? part.components[c].means[a] : 0);
   }
 }
 
@@ -333,7 +345,8 @@ AnnotationInfo merge_annotations(const std::vector<DatasetMetadata>& parts, cons
 /// Returns metadata with the workers of all `parts`, whose class counts refer to common_classes(). Throws Error(kData)
 /// if the parts are incompatible.
 DatasetMetadata merge_metadata(const std::vector<DatasetMetadata>& parts, const std::vector<std::string>& places) {
-  common_mask_values(parts, places);  // First, because a site without masks lacks the labels that they give, too.
+  // Check the masks first: labels may derive from masks, so missing masks would be reported as missing labels.
+  common_mask_values(parts, places);
   for (size_t i = 1; i < parts.size(); ++i) check_compatible(parts.front(), places.front(), parts[i], places[i]);
   DatasetMetadata all = parts.front();
   all.classes = common_classes(parts, places);
@@ -350,9 +363,10 @@ DatasetMetadata merge_metadata(const std::vector<DatasetMetadata>& parts, const 
   };
   for (const DatasetMetadata& part : parts) {
     const std::vector<int32_t> labels = part.classes.empty() ? std::vector{0} : labels_in(part.classes, all.classes);
-    for (const std::vector<int64_t>& own : part.workers) {
+    for (const std::vector<int64_t>& part_counts : part.workers) {
       std::vector<int64_t>& counts = all.workers.emplace_back(std::max<size_t>(1, all.classes.size()));
-      for (size_t label = 0; label < std::min(own.size(), labels.size()); ++label) counts[labels[label]] += own[label];
+      for (size_t label = 0; label < std::min(part_counts.size(), labels.size()); ++label)
+        counts[labels[label]] += part_counts[label];
     }
     all.checksums.insert(all.checksums.end(), part.checksums.begin(), part.checksums.end());
     all.warnings.insert(part.warnings.begin(), part.warnings.end());
@@ -367,12 +381,13 @@ DatasetMetadata merge_metadata(const std::vector<DatasetMetadata>& parts, const 
 /// Compares the parts of a run with each other, and logs a bounded number of warnings.
 class DifferenceFinder {
  public:
-  /// Warns about the first earlier part from which `part` differs in its pixels, and about the first in its classes.
+  /// Logs warnings if `part`, which messages call `place`, differs from an earlier part in the meaning of its pixels or
+  /// in its classes. Each of the two is reported against only the first such part.
   void add(const DatasetMetadata& part, const std::string& place) {
     constexpr size_t kMaxKinds = 16;
     const auto is_same = [&](const Part& seen) { return seen.pixels == part.pixels && seen.classes == part.classes; };
     if (kinds_.size() == kMaxKinds || std::ranges::any_of(kinds_, is_same)) return;
-    // Classes that masks give differ only in which structures a part happens to show.
+    // Labels that derive from masks depend on which structures a part happens to show, so they may differ.
     const bool is_labeled_by_masks =
         !part.annotations.mask_values.empty() && std::ranges::all_of(part.classes, is_foreground_class);
     std::vector<std::string> pixels;
@@ -384,7 +399,7 @@ class DifferenceFinder {
     }
     for (const std::string& message : pixels) log_warning("warning: {}", message);
     if (!classes.empty()) log_warning("warning: {}", classes);
-    // Parts that agree with an earlier one, and have no other properties, tell nothing new.
+    // Remember this part for later comparisons only if it differs from the earlier ones, or has more properties.
     const auto covers = [&](const Part& seen) {
       return seen.classes.size() >= part.classes.size() && seen.pixels.covers(part.pixels);
     };
@@ -487,7 +502,11 @@ DatasetMetadata DatasetMetadata::from_json(const std::string& text) {
   }
   for (const std::vector<int64_t>& counts : parsed.workers) {
     valid = valid && counts.size() == std::max<size_t>(1, parsed.classes.size());
-    for (const int64_t count : counts) valid = valid && in_range(count, 0) && in_range(total += count, 0);
+    for (const int64_t count : counts) {
+      valid = valid && in_range(count, 0);
+      if (valid) total += count;
+      valid = valid && in_range(total, 0);
+    }
   }
   // Names end up in messages and file names.
   const auto is_printable = [](const std::string& name) { return name.size() <= 255 && one_line(name) == name; };
@@ -506,12 +525,13 @@ Site load_site(const std::string& path, std::string name, ReadOptions options) {
   options.data_dependent = false;
   std::error_code ignored;
   std::vector<std::string> files;
+  // A folder of packed files has one worker per file. Anything else is the dataset of a single worker.
   if (fs::is_directory(path, ignored)) {
-    const std::vector<std::string> all = list_data_paths(path, options);
-    std::copy_if(all.begin(), all.end(), std::back_inserter(files), is_packed);
-    if (std::ranges::all_of(files, is_generated) && files.size() < all.size()) files.clear();
+    const std::vector<std::string> entries = list_data_paths(path, options);
+    std::copy_if(entries.begin(), entries.end(), std::back_inserter(files), is_packed);
+    if (std::ranges::all_of(files, is_generated) && files.size() < entries.size()) files.clear();
     erase_generated(files);
-    for (const std::string& other : all)
+    for (const std::string& other : entries)
       if (!files.empty() && fs::is_directory(other, ignored))
         fail(ErrorCode::kData,
              "expected only packed files (one per worker) in {}, found the folder {} as well; move it out", path,
@@ -568,7 +588,7 @@ Sites::Sites(std::vector<Site> sites) {
             [](const Site& a, const Site& b) { return natural_less(a.metadata.site, b.metadata.site); });
   std::vector<Dataset> local;
   std::vector<std::string> places;
-  int32_t next = 0;
+  int32_t next_local_index = 0;
   for (const Site& site : sites) {
     check_metadata(site);
     const DatasetMetadata& metadata = site.metadata;
@@ -580,8 +600,8 @@ Sites::Sites(std::vector<Site> sites) {
       std::vector<int32_t>& shard = partition_.shards.emplace_back();
       if (site.data.empty()) continue;
       shard.resize(site.data[worker].count());
-      std::iota(shard.begin(), shard.end(), next);
-      next += static_cast<int32_t>(shard.size());
+      std::iota(shard.begin(), shard.end(), next_local_index);
+      next_local_index += static_cast<int32_t>(shard.size());
     }
     local.insert(local.end(), site.data.begin(), site.data.end());
   }
@@ -604,20 +624,23 @@ std::vector<double> Sites::count_scales() const {
     double& size = sizes.emplace_back();
     for (const std::vector<int64_t>& counts : site.workers) size = std::accumulate(counts.begin(), counts.end(), size);
   }
-  std::vector<double> sorted = sizes, scales;
+  std::vector<double> sorted = sizes;
   std::ranges::sort(sorted);
+  std::vector<double> scales;
   for (size_t i = 0; i < sizes.size(); ++i) {
-    const double cap = std::max(kAlwaysCounted, kMaxRatio * sorted[(sorted.size() - 1) / 2]);
+    const double median = sorted[(sorted.size() - 1) / 2];
+    const double cap = std::max(kAlwaysCounted, kMaxRatio * median);
     scales.insert(scales.end(), metadata_[i].workers.size(), std::min(1.0, cap / sizes[i]));
   }
   return scales;
 }
 
 DataSource sites_data_source(std::vector<Site> sites, const DataSource* eval_data) {
-  const auto all = std::make_shared<const Sites>(std::move(sites));
-  const DatasetMetadata& common = all->all();
+  const auto merged = std::make_shared<const Sites>(std::move(sites));
+  const DatasetMetadata& common = merged->all();
   DataSource source;
   if (eval_data) {
+    // The evaluation data must have the sites' sample shape, but may differ in labels, units and conditions.
     DatasetMetadata evaluation = metadata_of(eval_data->train);
     if (evaluation.classes.empty() || common.classes.empty())
       evaluation.classes = common.classes;  // evaluation needs no labels
@@ -625,13 +648,13 @@ DataSource sites_data_source(std::vector<Site> sites, const DataSource* eval_dat
     evaluation.conditions = common.conditions;
     const std::string place = fmt::format("the evaluation data {} (--set data.path= on the server disables evaluation)",
                                           eval_data->train.name());
-    check_compatible(evaluation, place, common, "site " + all->metadata().front().site);
+    check_compatible(evaluation, place, common, "site " + merged->metadata().front().site);
     source = rescale(*eval_data, common.units);
   } else {
-    source.train = Dataset::placeholder(fmt::format("{} sites", all->metadata().size()), common.channels, common.height,
-                                        common.width, common.points);
+    source.train = Dataset::placeholder(fmt::format("{} sites", merged->metadata().size()), common.channels,
+                                        common.height, common.width, common.points);
   }
-  source.sites = all;
+  source.sites = merged;
   return source;
 }
 
@@ -655,7 +678,7 @@ void warn_about_differences(const DataSource& source) {
   for (const DatasetMetadata& site : source.sites->metadata()) finder.add(site, "site " + site.site);
   const AnnotationInfo& all = source.sites->all().annotations;
   for (const DatasetMetadata& site : source.sites->metadata()) {
-    if (source.sites->local_dataset().count() == 0)  // Otherwise, reading has shown them.
+    if (source.sites->local_dataset().count() == 0)  // A process that holds data has shown its warnings while reading.
       for (const Finding::Kind kind : site.warnings) log_warning("warning: site {}: {}", site.site, warning_text(kind));
     if (site.annotations.mask_values.size() == 1)
       log_warning(
@@ -663,7 +686,7 @@ void warn_about_differences(const DataSource& source) {
           "show is background",
           site.site);
     std::vector<std::string> lacking = all.attribute_names();
-    for (const AnnotationInfo::Attribute& own : site.annotations.attributes) std::erase(lacking, own.name);
+    for (const AnnotationInfo::Attribute& attribute : site.annotations.attributes) std::erase(lacking, attribute.name);
     if (!lacking.empty())
       log_warning("warning: site {} lacks the attributes {:.200}, which are taken as 0 there", site.site,
                   format_list(lacking));

@@ -25,11 +25,11 @@ struct DatasetMetadata {
   std::vector<std::vector<int64_t>> workers;  ///< sample counts [workers][classes], or [workers][1] if unlabeled
   uint64_t checksum = 0;                      ///< checksum of all samples; 0 if the site withholds it
   std::vector<uint64_t> checksums;            ///< [workers], checksum of each worker's samples, or 0
-  SampleUnits units;                          ///< of F32 samples
+  SampleUnits units;                          ///< how F32 samples map to the source's values
   PixelInfo pixels;                           ///< what the values mean
-  AnnotationInfo annotations;                 ///< of its masks and attributes
-  WarningKinds warnings;                      ///< that reading its data gave
-  std::optional<Shape> conditions;            ///< of the image that is paired with each sample
+  AnnotationInfo annotations;                 ///< summary of the masks and attributes
+  WarningKinds warnings;                      ///< kinds of the warnings from reading the data
+  std::optional<Shape> conditions;            ///< shape of the image that is paired with each sample, if any
 
   /// Serializes the metadata for a join request or a run manifest.
   std::string to_json() const;
@@ -73,8 +73,8 @@ class Sites {
   /// Returns the name of the site that owns `worker`.
   const std::string& site_of(int64_t worker) const;
 
-  /// Returns the fraction [workers] of each worker's samples that counts in weighted averages and epoch lengths. Counts
-  /// are only claims, so a site counts with at most 1,000 samples or ten times the median site, whichever is more.
+  /// Returns a factor [workers] in (0, 1] for each worker's sample count in weighted averages and epoch lengths. A site
+  /// could overstate its size, so it counts with at most 1,000 samples or ten times the median site, whichever is more.
   std::vector<double> count_scales() const;
 
   /// Returns the concatenated samples of the workers in this process, with labels that refer to all().classes.
@@ -96,8 +96,8 @@ DataSource sites_data_source(std::vector<Site> sites, const DataSource* eval_dat
 /// Returns PixelInfo::released() of the training data, as far as all sites agree on it.
 PixelInfo released_pixel_info(const DataSource& source);
 
-/// Logs a warning for each way in which the sites of `source`, or its evaluation data, may differ without their owners
-/// knowing it: in what their pixels mean, or in the names of their classes. Does nothing without sites.
+/// Logs a warning for each suspicious difference between the sites of `source`, or between them and the evaluation
+/// data: in the meaning of their pixels, or in their class names. Does nothing without sites.
 void warn_about_differences(const DataSource& source);
 
 }  // namespace agon

@@ -14,7 +14,7 @@ using WarningKinds = std::set<Finding::Kind>;
 
 /// Returns "note" or "warning".
 const char* name(Severity severity);
-/// Returns a fixed sentence on a kind of warning, which is fit for a model card.
+/// Returns a generic sentence that describes a kind of warning, for use in a model card.
 const char* warning_text(Finding::Kind kind);
 
 /// Returns the kinds of the warnings among `findings`.

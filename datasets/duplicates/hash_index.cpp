@@ -17,9 +17,10 @@ namespace hash_index {
 namespace {
 
 constexpr uint32_t kTables = 16;
-constexpr int kNeighbors = 4;               // that a search reads on each side of a query, in each table
-constexpr int64_t kMaxExactHashes = 4096;   // Comparing with so many takes about as long as a search in the tables.
-constexpr int64_t kMaxExactSearches = 128;  // So many take about as long as sorting the tables.
+constexpr int kNeighbors = 4;  // keys that a search reads on each side of a query, in each table
+// Up to these numbers of hashes or searches, an exact search is at least as fast as building and using the tables.
+constexpr int64_t kMaxExactHashes = 4096;
+constexpr int64_t kMaxExactSearches = 128;
 
 using Match = HashIndex::Match;
 
@@ -55,20 +56,20 @@ AGON_WITH_POPCOUNT void compare_with_all(std::span<const uint64_t> hashes, std::
         if (!skips(image)) best.add({distance, image, query});
 }
 
-/// Compares `key` with its neighbors in a table, where it would be at `position`. Those that are skipped do not count,
-/// so that many equal frames of a video cannot hide the next one.
+/// Compares `key` with the kNeighbors keys on each side of `position` in a sorted table, and adds matches to `best`.
+/// Skipped images do not count as neighbors, so that many equal frames of a video cannot hide the next image.
 AGON_WITH_POPCOUNT void compare_with_neighbors(std::span<const uint64_t> keys, std::span<const int32_t> images,
                                                int64_t position, uint64_t key, size_t query,
                                                const std::function<bool(int64_t)>& skips, BestMatches& best) {
   for (const int direction : {-1, 1}) {
     int64_t at = direction < 0 ? position - 1 : position;
-    for (int left = kNeighbors; left > 0 && at >= 0 && at < std::ssize(keys); at += direction) {
+    for (int remaining = kNeighbors; remaining > 0 && at >= 0 && at < std::ssize(keys); at += direction) {
       const int distance = std::popcount(keys[at] ^ key);
       if (distance <= best.limit()) [[unlikely]] {
         if (skips(images[at])) continue;
         best.add({distance, images[at], query});
       }
-      --left;
+      --remaining;
     }
   }
 }
@@ -77,9 +78,10 @@ AGON_WITH_POPCOUNT void compare_with_neighbors(std::span<const uint64_t> keys, s
 }  // namespace hash_index
 
 HashIndex::Table::Table(std::span<const uint64_t> hashes, uint32_t seed) {
+  // Draw a permutation of the 64 bits (Fisher-Yates), and tabulate it for each 4-bit part of a hash.
   std::array<int, 64> places;
   std::iota(places.begin(), places.end(), 0);
-  std::mt19937 random(seed);  // Its numbers are the same in every library, unlike those of std::shuffle.
+  std::mt19937 random(seed);  // std::shuffle is avoided, because its results differ between standard libraries.
   for (size_t i = places.size(); i > 1; --i) std::swap(places[i - 1], places[random() % i]);
   for (int bit = 0; bit < 64; ++bit)
     for (uint64_t value = 0; value < 16; ++value) nibbles[bit / 4][value] |= (value >> bit % 4 & 1) << places[bit];
@@ -88,6 +90,7 @@ HashIndex::Table::Table(std::span<const uint64_t> hashes, uint32_t seed) {
   entries.reserve(hashes.size());
   for (const uint64_t hash : hashes) entries.emplace_back(permuted(hash), entries.size());
   std::ranges::sort(entries);
+  // Index the sorted keys by their leading bits, with 2 to 4 keys per bucket on average.
   const int leading_bits = static_cast<int>(std::bit_width(hashes.size())) - 2;
   shift = 64 - leading_bits;
   starts.resize((size_t{1} << leading_bits) + 1);

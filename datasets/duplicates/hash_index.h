@@ -11,23 +11,25 @@ namespace agon {
 
 /// Holds the hashes of images, and finds those that are nearest to any of several queries.
 ///
-/// A few hashes, or a few searches, are compared with all. Otherwise the index is approximate, as in Charikar (2002,
-/// section 5): each of its tables sorts the hashes by another permutation of their bits, and a search reads only the
-/// neighbors of a query in each. That takes about the same time for any number of hashes, and 200 bytes for each.
+/// With few hashes or few searches, a search is exact and compares the queries with every hash. Otherwise it is
+/// approximate (Charikar 2002, section 5): each table sorts the hashes under a different permutation of their bits, and
+/// a search reads only the neighbors of a query in each table. A search then takes nearly constant time, and the index
+/// needs about 200 bytes per hash.
 class HashIndex {
  public:
   /// Describes a hash that was found.
   struct Match {
-    int distance;   ///< bits
+    int distance;   ///< Hamming distance, in bits
     int64_t image;  ///< index of the hash
     size_t query;   ///< index of the nearest query
     auto operator<=>(const Match&) const = default;
   };
 
-  /// Indexes `hashes` for about so many `searches`.
+  /// Builds the index. `searches` is the expected number of calls to nearest(); for a few, no tables are built.
   HashIndex(std::vector<uint64_t> hashes, int64_t searches);
 
-  /// Returns up to `count` matches of different images, the nearest first, without those that `skips` names.
+  /// Returns up to `count` images whose hashes are nearest to any of the `queries`, the nearest first. Ignores the
+  /// images for which `skips` returns true.
   std::vector<Match> nearest(std::span<const uint64_t> queries, size_t count,
                              const std::function<bool(int64_t image)>& skips) const;
 
@@ -41,9 +43,9 @@ class HashIndex {
 
     std::array<std::array<uint64_t, 16>, 16> nibbles = {};  // the permuted bits for each value of each nibble
     std::vector<uint64_t> keys;
-    std::vector<int32_t> images;  // of the keys
-    int shift;                    // leaves the leading bits of a key that index `starts`
-    std::vector<int32_t> starts;  // the first position with these leading bits
+    std::vector<int32_t> images;  // the image of each key
+    int shift;                    // key >> shift is the key's bucket
+    std::vector<int32_t> starts;  // the position in `keys` at which each bucket begins
   };
 
   std::vector<uint64_t> hashes_;

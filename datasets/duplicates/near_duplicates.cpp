@@ -20,24 +20,27 @@ namespace agon {
 namespace near_duplicates {
 namespace {
 
-constexpr int kSide = 32;   // of a thumbnail
-constexpr int kPatch = 24;  // its center, which shifts and rotations keep
+constexpr int kSide = 32;   // side of a thumbnail, in pixels
+constexpr int kPatch = 24;  // side of the central patch, which leaves a margin for small shifts and rotations
 constexpr size_t kCandidates = 4;
-constexpr float kMaxDistance = 0.08f;  // At most 2% of new digits, X-rays, faces and cells are that near to another.
+// The largest Distance between near duplicates. At most 2% of unrelated digits, X-rays, faces and cells are this close
+// to another image.
+constexpr float kMaxDistance = 0.08f;
 
 using Thumbnail = std::array<float, kSide * kSide>;
 using Patch = std::array<float, kPatch * kPatch>;
 
-/// Returns an image as the sum of its channels, averaged over boxes that overlap if it is small.
+/// Resizes image `index` of `data` to kSide x kSide with a box filter, and sums its channels.
 Thumbnail thumbnail_of(const RawSplit& data, int64_t index) {
   const int64_t H = data.height, W = data.width;
   const auto image = std::make_unique_for_overwrite<uint8_t[]>(data.image_bytes());
   data.image(index, image.get());
+  // Returns the range of source pixels that pixel `i` of the thumbnail covers, along an axis of `size` pixels.
   const auto box = [](int64_t i, int64_t size) {
     return std::pair(i * size / kSide, ((i + 1) * size + kSide - 1) / kSide);
   };
   Thumbnail thumbnail;
-  std::vector<float> sums(W);
+  std::vector<float> sums(W);  // column sums over the source rows of one thumbnail row
   for (int y = 0; y < kSide; ++y) {
     const auto [top, bottom] = box(y, H);
     std::ranges::fill(sums, 0.f);
@@ -50,8 +53,13 @@ Thumbnail thumbnail_of(const RawSplit& data, int64_t index) {
       for (; x < W; ++x) to[x] += row[x];
     };
     for (int64_t c = 0; c < data.channels; ++c)
-      for (int64_t row = top, at = (c * H + top) * W; row < bottom; ++row, at += W)
-        data.is_float() ? add(reinterpret_cast<const float*>(image.get()) + at) : add(image.get() + at);
+      for (int64_t row = top; row < bottom; ++row) {
+        const int64_t offset = (c * H + row) * W;
+        if (data.is_float())
+          add(reinterpret_cast<const float*>(image.get()) + offset);
+        else
+          add(image.get() + offset);
+      }
     for (int x = 0; x < kSide; ++x) {
       const auto [left, right] = box(x, W);
       float sum = 0;
@@ -64,15 +72,19 @@ Thumbnail thumbnail_of(const RawSplit& data, int64_t index) {
 
 /// Describes where a patch lies in a thumbnail.
 struct Pose {
-  float angle = 0, zoom = 1, x = 0, y = 0;  // radians, and pixels
-  float mirror = 1;
+  float angle = 0;  // radians
+  float zoom = 1;
+  float x = 0;  // shift from the center, in pixels
+  float y = 0;
+  float mirror = 1;  // -1 flips from left to right
 };
+/// Lists the step size for each parameter of a Pose, when searching for the best alignment.
 constexpr std::pair<float Pose::*, float> kSteps[] = {
     {&Pose::x, 2.f}, {&Pose::y, 2.f}, {&Pose::angle, 0.14f}, {&Pose::zoom, 0.12f}};
 
-/// Samples a patch by bilinear interpolation.
+/// Samples the kPatch x kPatch patch at `pose` from a thumbnail, by bilinear interpolation.
 Patch patch_of(const Thumbnail& from, const Pose& pose) {
-  constexpr int kOne = 1 << 16;  // Positions have 16 bits after the point, because integers are clamped faster.
+  constexpr int kOne = 1 << 16;  // Positions are in 16.16 fixed point, because integers are faster to clamp.
   const float cos = pose.zoom * std::cos(pose.angle), sin = pose.zoom * std::sin(pose.angle);
   const auto fixed = [](float pixels) { return static_cast<int>(pixels * kOne); };
   const auto inside = [](int position) { return std::clamp(position, 0, (kSide - 1) * kOne - 1); };
@@ -82,15 +94,16 @@ Patch patch_of(const Thumbnail& from, const Pose& pose) {
   for (int row = 0; row < kPatch; ++row) {
     constexpr float kCenter = (kSide - 1) / 2.f, kFirst = -(kPatch - 1) / 2.f;
     const float u = pose.mirror * kFirst, v = kFirst + row;
-    const int x_first = fixed(cos * u - sin * v + pose.x + kCenter),
-              y_first = fixed(sin * u + cos * v + pose.y + kCenter);
+    const int x_first = fixed(cos * u - sin * v + pose.x + kCenter);
+    const int y_first = fixed(sin * u + cos * v + pose.y + kCenter);
     int x[kPatch], y[kPatch], corners[kPatch];
     for (int col = 0; col < kPatch; ++col) {
       x[col] = inside(x_first + col * x_step);
       y[col] = inside(y_first + col * y_step);
       corners[col] = (y[col] >> 16) * kSide + (x[col] >> 16);
     }
-    float above[2 * kPatch], below[2 * kPatch];  // pairs of neighbors; only this loop cannot be vectorized
+    // Gather the 2 x 2 neighbors in a loop of their own, so that the other two loops can be vectorized.
+    float above[2 * kPatch], below[2 * kPatch];
     for (int col = 0; col < kPatch; ++col) {
       std::memcpy(&above[2 * col], &from[corners[col]], 2 * sizeof(float));
       std::memcpy(&below[2 * col], &from[corners[col] + kSide], 2 * sizeof(float));
@@ -104,7 +117,7 @@ Patch patch_of(const Thumbnail& from, const Pose& pose) {
   return patch;
 }
 
-/// Holds the sums of the 8 x 8 cells of a patch.
+/// Holds a patch downsampled to 8 x 8 cells, each the sum of 3 x 3 pixels.
 using Cells = std::array<float, 64>;
 
 /// Returns the cells of a patch whose rows are `stride` apart.
@@ -118,7 +131,7 @@ Cells cells_of(const float* patch, int stride) {
   return cells;
 }
 
-/// Returns the cells of the patch whose angle is larger by a right angle.
+/// Returns the cells rotated by 90 degrees, which corresponds to adding pi / 2 to Pose::angle.
 Cells turned(const Cells& cells) {
   Cells result;
   for (int i = 0; i < 64; ++i) result[i] = cells[i % 8 * 8 + 7 - i / 8];
@@ -131,11 +144,15 @@ Cells mirrored(Cells cells) {
   return cells;
 }
 
-/// Returns the difference hash: whether each cell is brighter than the next one to the right or, in turn, below.
+/// Returns the difference hash (dHash) of a patch. Each bit says whether a cell is brighter than its neighbor, which is
+/// the next cell or the one below, in a checkerboard pattern.
 uint64_t hash_of(const Cells& cells) {
   uint64_t hash = 0;
 #pragma GCC unroll 64
-  for (int i = 0; i < 64; ++i) hash = 2 * hash + (cells[i] > 1.001f * cells[(i + ((i + i / 8) % 2 ? 1 : 8)) % 64]);
+  for (int i = 0; i < 64; ++i) {
+    const int neighbor = (i + ((i + i / 8) % 2 ? 1 : 8)) % 64;
+    hash = 2 * hash + (cells[i] > 1.001f * cells[neighbor]);
+  }
   return hash;
 }
 
@@ -143,6 +160,7 @@ constexpr int kGradients = 2 * (kPatch - 2) * (kPatch - 2);
 /// Holds the differences along both diagonals of a patch.
 using Gradients = std::array<float, kGradients>;
 
+/// Computes the central differences along both diagonals, for each interior pixel of `patch`.
 Gradients gradients_of(const Patch& patch) {
   Gradients gradients;
   float* to = gradients.data();
@@ -189,15 +207,21 @@ class Distance {
   float squares_, fraction_;
 };
 
-/// Returns how well the fine texture of two patches agrees, from -1 to 1. Each pixel has the same weight, so that the
-/// strong edges that separate parts of one design share count for little.
+/// Returns how well the fine texture (the mixed second differences) of two patches agrees, from -1 to 1. Each pixel has
+/// the same weight, so that strong edges, which different objects of one kind share, do not dominate.
 float texture_agreement(const Patch& a, const Patch& b) {
-  float sum = 0, count = 0;
+  float sum = 0;
+  float count = 0;
   for (int y = 0; y < kPatch - 1; ++y)
     for (int p = y * kPatch; p < (y + 1) * kPatch - 1; ++p) {
       const auto detail = [p](const Patch& x) { return x[p] - x[p + 1] - x[p + kPatch] + x[p + kPatch + 1]; };
-      if (const float u = detail(a), v = detail(b); u * u + v * v > 1e-8f * (a[p] * a[p] + b[p] * b[p]))
-        sum += 2 * u * v / (u * u + v * v), ++count;
+      const float u = detail(a);
+      const float v = detail(b);
+      const bool exceeds_rounding_error = u * u + v * v > 1e-8f * (a[p] * a[p] + b[p] * b[p]);
+      if (exceeds_rounding_error) {
+        sum += 2 * u * v / (u * u + v * v);
+        ++count;
+      }
     }
   return count > 0 ? sum / count : 1;
 }
@@ -211,38 +235,47 @@ bool differs_by_noise(const Thumbnail& query, const Pose& pose, const Thumbnail&
   std::vector<float> a, b;
   for (int p = 0; p < kSide * kSide; ++p) {
     const float u = pose.mirror * (p % kSide - kCenter), v = p / kSide - kCenter;
-    const int64_t x = std::lround(cos * u - sin * v + pose.x + kCenter),
-                  y = std::lround(sin * u + cos * v + pose.y + kCenter);
-    if (x >= 0 && x < kSide && y >= 0 && y < kSide) a.push_back(query[y * kSide + x]), b.push_back(original[p]);
+    const int64_t x = std::lround(cos * u - sin * v + pose.x + kCenter);
+    const int64_t y = std::lround(sin * u + cos * v + pose.y + kCenter);
+    if (x < 0 || x >= kSide || y < 0 || y >= kSide) continue;
+    a.push_back(query[y * kSide + x]);
+    b.push_back(original[p]);
   }
+  // Normalize both to zero mean and unit length, which removes brightness and contrast.
   for (std::vector<float>* patch : {&a, &b}) {
     const float mean = std::reduce(patch->begin(), patch->end()) / patch->size();
     for (float& value : *patch) value -= mean;
     const float norm = std::sqrt(std::inner_product(patch->begin(), patch->end(), patch->begin(), 0.f));
     for (float& value : *patch) value /= norm;
   }
-  float squares = 0, fourths = 0, lagged = 0;
+  // Sum the second and fourth powers of the residual a - b, and its autocorrelation at a lag of two pixels.
+  float squares = 0;
+  float fourths = 0;
+  float lagged = 0;
   for (size_t p = 0; p < a.size(); ++p) {
     const float square = (a[p] - b[p]) * (a[p] - b[p]);
-    squares += square, fourths += square * square;
+    squares += square;
+    fourths += square * square;
     if (p > 1) lagged += (a[p] - b[p]) * (a[p - 2] - b[p - 2]);
   }
   // White Gaussian noise has a kurtosis of 3, and no autocorrelation.
   return fourths * a.size() < 4 * squares * squares && 5 * lagged < squares;
 }
 
-/// Returns the least Distance that coordinate descent from `pose` finds, and leaves `pose` there.
+/// Aligns `query` with `original` by coordinate descent from `pose`. Returns the smallest Distance found, and sets
+/// `pose` to where it was found.
 float aligned_distance(const Thumbnail& query, Pose& pose, const Patch& original) {
   const Distance from_original(original);
   float best = from_original.to(patch_of(query, pose));
   for (const float scale : {0.5f, 0.5f, 0.25f, 0.125f, 0.0625f}) {
-    if (best > kMaxDistance + 1.6f * scale) break;  // too far for such small steps
+    if (best > kMaxDistance + 1.6f * scale) break;  // The remaining steps are too small to reach kMaxDistance.
     for (const auto& [member, step] : kSteps)
       for (const float sign : {-1.f, 1.f}) {
         Pose moved = pose;
         moved.*member += sign * scale * step;
         if (const float distance = from_original.to(patch_of(query, moved)); distance < best) {
-          best = distance, pose = moved;
+          best = distance;
+          pose = moved;
           break;
         }
       }
@@ -252,7 +285,8 @@ float aligned_distance(const Thumbnail& query, Pose& pose, const Patch& original
 
 /// Holds the hashes of an image in several poses.
 struct PoseHashes {
-  /// Hashes the eight symmetries of a square, each also with one of kSteps to either side.
+  /// Hashes `image` in all eight rotations and reflections, both as it is and moved by each of kSteps in either
+  /// direction.
   explicit PoseHashes(const Thumbnail& image) {
     add_symmetries(image, {});
     for (const auto& [member, step] : kSteps)
@@ -279,25 +313,26 @@ struct PoseHashes {
   std::vector<uint64_t> hashes;  // one for each pose
 };
 
-/// Holds the hashes of all images of a split.
+/// Searches the images of a split for near duplicates of query images.
 class Search {
  public:
-  /// Prepares for about so many `queries`.
+  /// Hashes all `images`. `queries` is the expected number of calls to find().
   Search(const RawSplit& images, int64_t queries) : images_(images), index_(hash_all(), queries) {}
 
   void in_parallel(int64_t count, const std::function<void(int64_t)>& work) const {
     ParallelPass("searching for near duplicates in " + images_.name, count).run(count, work);
   }
 
-  /// Returns up to kCandidates near duplicates of `query`: images that are near, and that differ only by noise or share
-  /// its texture. With `is_lenient`, also less near ones that share it and stand out among the candidates.
+  /// Returns the indices of up to kCandidates near duplicates of `query`, ignoring the images for which `skips` is
+  /// true. The candidates with the nearest hashes are aligned with `query`, and count if they differ only by noise or
+  /// share its fine texture. With `is_lenient`, a larger distance suffices if the other candidates are much farther.
   std::vector<int64_t> find(const Thumbnail& query, bool is_lenient, const std::function<bool(int64_t)>& skips) const {
-    const PoseHashes own(query);
+    const PoseHashes query_hashes(query);
     std::vector<std::tuple<int64_t, float, float>> near;
     std::vector<int64_t> found;
     float farthest = 0;
-    for (const auto& [bits, image, start] : index_.nearest(own.hashes, kCandidates, skips)) {
-      Pose pose = own.poses[start];
+    for (const auto& [bits, image, pose_index] : index_.nearest(query_hashes.hashes, kCandidates, skips)) {
+      Pose pose = query_hashes.poses[pose_index];
       const Thumbnail whole = thumbnail_of(images_, image);
       const Patch original = patch_of(whole, {});
       const float distance = aligned_distance(query, pose, original);
@@ -308,10 +343,11 @@ class Search {
       else
         near.emplace_back(image, distance, texture_agreement(patch_of(query, pose), original));
     }
-    for (const auto& [image, distance, agreement] : near)
-      if ((distance < kMaxDistance && agreement > 0.15f + 4 * distance) ||
-          (is_lenient && agreement > 0.2f && 3 * distance < farthest))
-        found.push_back(image);
+    for (const auto& [image, distance, agreement] : near) {
+      const bool is_close_match = distance < kMaxDistance && agreement > 0.15f + 4 * distance;
+      const bool stands_out = agreement > 0.2f && 3 * distance < farthest;
+      if (is_close_match || (is_lenient && stands_out)) found.push_back(image);
+    }
     return found;
   }
 
@@ -347,7 +383,11 @@ NearDuplicates find_near_duplicates(const RawSplit& train, const RawSplit& test)
   });
   for (int64_t q = 0; q < result.examined; ++q) {
     if (originals[q].empty()) continue;
-    if (result.found++ == 0) result.test = index_of(q), result.train = originals[q][0];
+    if (result.found == 0) {
+      result.test = index_of(q);
+      result.train = originals[q][0];
+    }
+    ++result.found;
     result.crowded += originals[q].size() == kCandidates;
     result.relabeled +=
         !train.labels.empty() && !test.labels.empty() && train.labels[originals[q][0]] != test.labels[index_of(q)];
@@ -370,14 +410,15 @@ std::vector<bool> keep_near_duplicates_together(const RawSplit& all, const std::
   using namespace near_duplicates;
   const Search search(all, std::ranges::count_if(keys, holds_out));
   std::vector<int64_t> parents;  // a union-find forest, whose roots have the smallest keys
-  std::unordered_map<uint64_t, int64_t> firsts;
-  for (const uint64_t key : keys) parents.push_back(firsts.try_emplace(key, parents.size()).first->second);
+  std::unordered_map<uint64_t, int64_t> first_with_key;
+  for (const uint64_t key : keys) parents.push_back(first_with_key.try_emplace(key, parents.size()).first->second);
   const auto root = [&](int64_t i) {
     while (parents[i] != i) i = parents[i];
     return i;
   };
   std::vector<bool> held(all.count);
-  std::vector<bool> is_done(all.count);  // It has no near duplicate outside its component.
+  std::vector<bool> is_done(all.count);  // The image has no near duplicate outside its component.
+  // Search for near duplicates of the held-out images and merge their components, until no more are found.
   while (true) {
     std::vector<int64_t> queries;
     for (int64_t i = 0; i < all.count; ++i) {

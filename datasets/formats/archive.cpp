@@ -133,15 +133,16 @@ TarIndex index_tar(const ByteSource& source, const std::string& path) {
       fail(ErrorCode::kData, "expected regular files in {}, found a sparse file; extract the archive first", path);
     index.end = offset + (size + kTarBlock - 1) / kTarBlock * kTarBlock;
     if (index.end > source.size) break;
-    const char *name = archive_entry_pathname(entry), *hard = archive_entry_hardlink(entry),
-               *soft = archive_entry_symlink(entry);
+    const char* name = archive_entry_pathname(entry);
+    const char* hard_link = archive_entry_hardlink(entry);
+    const char* symbolic_link = archive_entry_symlink(entry);
     if (!name) fail(ErrorCode::kData, "{} is corrupt: the member at byte {} has no readable name", path, offset);
     ArchiveMember member{.name = name, .type = Type::kOther, .offset = offset, .size = size};
     if (archive_entry_filetype(entry) == AE_IFREG) member.type = Type::kFile;
     if (archive_entry_filetype(entry) == AE_IFDIR) member.type = Type::kFolder;
-    if (hard || soft) {
-      member.type = hard ? Type::kHardLink : Type::kSymlink;
-      member.target = hard ? hard : soft;
+    if (hard_link || symbolic_link) {
+      member.type = hard_link ? Type::kHardLink : Type::kSymlink;
+      member.target = hard_link ? hard_link : symbolic_link;
     }
     index.members.push_back(std::move(member));
   }
@@ -158,8 +159,11 @@ std::string zip_directory(const ByteSource& source, const std::string& path, uin
   if (end == std::string::npos)
     fail(ErrorCode::kData, "{} is truncated or not a zip archive: it has no central directory; download it again",
          path);
-  uint64_t disk = zip_number(tail, end + 4, 2), size = zip_number(tail, end + 12, 4),
-           offset = zip_number(tail, end + 16, 4);
+  // Read the "end of central directory" record (APPNOTE 4.3.16). If a Zip64 locator precedes it, the 64-bit record that
+  // the locator points to replaces its fields (4.3.14).
+  uint64_t disk = zip_number(tail, end + 4, 2);
+  uint64_t size = zip_number(tail, end + 12, 4);
+  uint64_t offset = zip_number(tail, end + 16, 4);
   count = zip_number(tail, end + 10, 2);
   if (end >= kLocator && tail.compare(end - kLocator, 4, "PK\6\7") == 0) {
     const std::string record = bytes_at(source, zip_number(tail, end - kLocator + 8, 8), kEndRecord64);
@@ -179,10 +183,14 @@ std::string zip_directory(const ByteSource& source, const std::string& path, uin
 /// Replaces the 32-bit `fields` that have overflowed by their values from an entry's `extra` data.
 void read_zip64_fields(std::string_view extra, std::initializer_list<uint64_t*> fields) {
   for (size_t at = 0; at + 4 <= extra.size(); at += 4 + zip_number(extra, at + 2, 2)) {
-    if (zip_number(extra, at, 2) != 1) continue;
+    constexpr uint64_t kZip64Id = 1;  // Each block of `extra` has a 16-bit ID, a 16-bit length, and its data.
+    if (zip_number(extra, at, 2) != kZip64Id) continue;
     at += 4;
-    for (uint64_t* field : fields)
-      if (*field == UINT32_MAX) *field = zip_number(extra, std::exchange(at, at + 8), 8);
+    for (uint64_t* field : fields) {
+      if (*field != UINT32_MAX) continue;
+      *field = zip_number(extra, at, 8);
+      at += 8;
+    }
     return;
   }
 }
@@ -200,28 +208,32 @@ bool is_tar(const ByteSource& source) {
 }
 
 std::vector<ArchiveMember> list_zip(const ByteSource& source, const std::string& path) {
-  constexpr size_t kEntry = 46;
-  uint64_t count = 0, total = 0;
+  constexpr size_t kEntry = 46;  // bytes of an entry's fixed fields, whose offsets are in APPNOTE 4.3.12
+  uint64_t count = 0;
+  uint64_t total_bytes = 0;
   const std::string directory = zip_directory(source, path, count);
   std::vector<ArchiveMember> members;
   std::string_view rest = directory;
   while (rest.starts_with("PK\1\2")) {
-    const size_t name = zip_number(rest, 28, 2), extra = zip_number(rest, 30, 2), comment = zip_number(rest, 32, 2);
-    if (rest.size() < kEntry + name + extra + comment) break;
-    ArchiveMember member{.name = std::string(rest.substr(kEntry, name)),
+    const size_t name_bytes = zip_number(rest, 28, 2);
+    const size_t extra_bytes = zip_number(rest, 30, 2);
+    const size_t comment_bytes = zip_number(rest, 32, 2);
+    if (rest.size() < kEntry + name_bytes + extra_bytes + comment_bytes) break;
+    ArchiveMember member{.name = std::string(rest.substr(kEntry, name_bytes)),
                          .offset = zip_number(rest, 42, 4),
                          .size = zip_number(rest, 24, 4),
                          .crc = static_cast<uint32_t>(zip_number(rest, 16, 4)),
                          .compressed = zip_number(rest, 10, 2) != 0,
                          .encrypted = (zip_number(rest, 8, 2) & 1) != 0};
     uint64_t packed = zip_number(rest, 20, 4);
-    read_zip64_fields(rest.substr(kEntry + name, extra), {&member.size, &packed, &member.offset});
+    read_zip64_fields(rest.substr(kEntry + name_bytes, extra_bytes), {&member.size, &packed, &member.offset});
     std::ranges::replace(member.name, '\\', '/');  // some Windows programs
     if (member.name.ends_with('/')) member.type = ArchiveMember::Type::kFolder;
     check_not_a_bomb(member.size, std::min(packed, source.size), path + "/" + member.name);
-    check_not_a_bomb(total += member.size, source.size, path);  // members may overlap
+    total_bytes += member.size;
+    check_not_a_bomb(total_bytes, source.size, path);  // The sum is checked too, because members may overlap.
     members.push_back(std::move(member));
-    rest.remove_prefix(kEntry + name + extra + comment);
+    rest.remove_prefix(kEntry + name_bytes + extra_bytes + comment_bytes);
   }
   if (!rest.empty() || (members.size() - count) % 65536 != 0)  // old programs let the count wrap around
     fail(ErrorCode::kData, "{} is corrupt: expected {} entries in its central directory, found {}; download it again",
@@ -242,6 +254,7 @@ void read_zip_member(const ByteSource& source, const ArchiveMember& member, std:
     if (!zip.next() || archive_read_data(zip.get(), to.data(), to.size()) != std::ssize(to))
       fail(ErrorCode::kData, "cannot decompress {}: {}", path, zip.error());
   } else {
+    // The contents follow the local header, its file name and its extra field.
     const uint64_t offset = member.offset + kHeader + zip_number(header, 26, 2) + zip_number(header, 28, 2);
     if (offset > source.size || member.size > source.size - offset)
       fail(ErrorCode::kData, "{} is truncated: it ends outside the archive", path);
@@ -258,12 +271,14 @@ bool decompress_file(const ByteSource& source, const std::string& path,
     fail(ErrorCode::kData, "{} is truncated or corrupt: {}; download it again", path, reason);
   };
   if (!raw.next()) fail_corrupt(raw.error());
-  if (archive_filter_count(raw.get()) == 1) return false;
+  if (archive_filter_count(raw.get()) == 1) return false;  // Only the pass-through filter: the file is not compressed.
+  // gzip goes through zlib, because libarchive does not verify its CRC.
   const bool gzip = archive_filter_code(raw.get(), 0) == ARCHIVE_FILTER_GZIP;
   const std::unique_ptr<gzFile_s, decltype(&gzclose)> file(gzip ? gzopen(path.c_str(), "rbe") : nullptr, gzclose);
   if (gzip && !file) fail(ErrorCode::kData, "cannot read {}: {}", path, std::strerror(errno));
   std::vector<std::byte> block(kFirstChunk);
-  for (uint64_t total = 0;;) {
+  uint64_t total = 0;
+  while (true) {
     const int64_t count =
         gzip ? gzread(file.get(), block.data(), kFirstChunk) : archive_read_data(raw.get(), block.data(), block.size());
     int state = Z_OK;
@@ -271,7 +286,8 @@ bool decompress_file(const ByteSource& source, const std::string& path,
     if (state != Z_OK) fail_corrupt(state == Z_BUF_ERROR ? "its compressed data end early" : "its data are damaged");
     if (count < 0) fail_corrupt(raw.error());
     if (count == 0) return true;
-    check_not_a_bomb(total += count, source.size, path);
+    total += count;
+    check_not_a_bomb(total, source.size, path);
     take(std::span(block).first(count));
   }
 }
@@ -288,40 +304,43 @@ std::vector<std::byte> gunzip(std::span<const std::byte> bytes, const std::strin
   const std::unique_ptr<z_stream, int (*)(z_stream*)> closer(&stream, inflateEnd);
 
   std::vector<std::byte> unpacked(kFirstChunk);
-  size_t size = 0, taken = 0;
-  for (bool open = true; open;) {
-    if (size == unpacked.size()) {
-      const uint64_t max = std::min(declared_size(unpacked), kMaxUnpacked);
-      if (size > max)
+  size_t produced = 0;
+  size_t consumed = 0;
+  bool has_more = true;
+  while (has_more) {
+    // When the output is full, double it, but only up to the size that the decompressed headers declare.
+    if (produced == unpacked.size()) {
+      const uint64_t max_bytes = std::min(declared_size(unpacked), kMaxUnpacked);
+      if (produced > max_bytes)
         fail(ErrorCode::kData,
              "{} decompresses to more than the {} bytes that its header declares: it is corrupt or not a dataset", path,
-             max);
-      unpacked.resize(std::min<uint64_t>(size * 2, max + 1));  // the extra byte detects excess data
+             max_bytes);
+      unpacked.resize(std::min<uint64_t>(produced * 2, max_bytes + 1));  // the extra byte detects excess data
     }
     // zlib's sizes are 32-bit, so pass input and output in chunks.
-    const size_t in = std::min<size_t>(bytes.size() - taken, 1u << 30);
-    const size_t out = std::min<size_t>(unpacked.size() - size, 1u << 30);
-    stream.next_in = reinterpret_cast<Bytef*>(const_cast<std::byte*>(bytes.data() + taken));
-    stream.avail_in = static_cast<uInt>(in);
-    stream.next_out = reinterpret_cast<Bytef*>(unpacked.data() + size);
-    stream.avail_out = static_cast<uInt>(out);
+    const size_t input_bytes = std::min<size_t>(bytes.size() - consumed, 1u << 30);
+    const size_t output_bytes = std::min<size_t>(unpacked.size() - produced, 1u << 30);
+    stream.next_in = reinterpret_cast<Bytef*>(const_cast<std::byte*>(bytes.data() + consumed));
+    stream.avail_in = static_cast<uInt>(input_bytes);
+    stream.next_out = reinterpret_cast<Bytef*>(unpacked.data() + produced);
+    stream.avail_out = static_cast<uInt>(output_bytes);
     const int state = inflate(&stream, Z_NO_FLUSH);
-    taken += in - stream.avail_in;
-    size += out - stream.avail_out;
+    consumed += input_bytes - stream.avail_in;
+    produced += output_bytes - stream.avail_out;
     if (state == Z_STREAM_END) {
       // A gzip file may consist of several streams; any other trailing data indicate corruption.
-      open = is_gzip(bytes.subspan(taken));
-      if (!open && taken != bytes.size())
+      has_more = is_gzip(bytes.subspan(consumed));
+      if (!has_more && consumed != bytes.size())
         fail(ErrorCode::kData, "{} is corrupt: found {} extra bytes after its compressed data", path,
-             bytes.size() - taken);
-      if (open) inflateReset(&stream);
-    } else if (state == Z_BUF_ERROR || (state == Z_OK && taken == bytes.size() && stream.avail_out > 0)) {
+             bytes.size() - consumed);
+      if (has_more) inflateReset(&stream);
+    } else if (state == Z_BUF_ERROR || (state == Z_OK && consumed == bytes.size() && stream.avail_out > 0)) {
       fail(ErrorCode::kData, "{} is truncated: its compressed data end after {} bytes", path, bytes.size());
     } else if (state != Z_OK) {
-      fail(ErrorCode::kData, "{} is corrupt: its compressed data are damaged near byte {}", path, taken);
+      fail(ErrorCode::kData, "{} is corrupt: its compressed data are damaged near byte {}", path, consumed);
     }
   }
-  unpacked.resize(size);
+  unpacked.resize(produced);
   return unpacked;
 }
 

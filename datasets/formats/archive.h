@@ -61,7 +61,7 @@ struct ArchiveMember {
   std::string target;   ///< the path that a link points to
   uint64_t offset = 0;  ///< tar: the contents; zip: the local header
   uint64_t size = 0;    ///< bytes, decompressed
-  uint32_t crc = 0;     ///< zip only, like the following
+  uint32_t crc = 0;     ///< zip only, as are `compressed` and `encrypted`
   bool compressed = false;
   bool encrypted = false;
 };

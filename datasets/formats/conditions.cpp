@@ -8,7 +8,7 @@
 namespace agon {
 namespace {
 
-/// Returns `count` channels of `split`, from `first` on, without anything that belongs to them.
+/// Returns a split with only the channels [first, first + count) of `split`, and no labels or annotations.
 RawSplit channels_of(const RawSplit& split, int64_t first, int64_t count) {
   RawSplit part{
       .name = split.name, .count = split.count, .channels = count, .height = split.height, .width = split.width};
@@ -32,6 +32,7 @@ ReadOptions options_for_conditions(ReadOptions options, ImageSize image, ImageSi
   const auto scaled = [](int64_t side, int64_t numerator, int64_t denominator) {
     return std::max<int64_t>(1, std::llround(static_cast<double>(side * numerator) / denominator));
   };
+  // Conditions are scaled by the same factor as their images, and their patches must begin at corresponding pixels.
   options.crop_step = std::max<int64_t>(1, condition.height / image.height);
   options.size = scaled(resized.height, condition.height, image.height);
   options.width = scaled(resized.width, condition.width, image.width);
@@ -47,10 +48,12 @@ ReadOptions options_for_conditions(ReadOptions options, ImageSize image, ImageSi
 int64_t crop_step_of(ImageSize image, ImageSize condition, const ReadOptions& options, const std::string& source) {
   if (options.resize != Resize::kRandomCrop) return 1;
   const bool is_larger = image.height > condition.height;
-  const ImageSize large = is_larger ? image : condition, small = is_larger ? condition : image;
-  const int64_t scale = large.height / small.height, step = is_larger ? scale : 1;
-  if (large.height / scale != small.height || large.width / scale != small.width || options.size % step != 0 ||
-      options.width % step != 0)
+  const ImageSize large = is_larger ? image : condition;
+  const ImageSize small = is_larger ? condition : image;
+  const int64_t scale = large.height / small.height;
+  const int64_t step = is_larger ? scale : 1;  // A patch must begin at a whole pixel of the smaller image.
+  const bool is_whole_multiple = large.height / scale == small.height && large.width / scale == small.width;
+  if (!is_whole_multiple || options.size % step != 0 || options.width % step != 0)
     fail(ErrorCode::kData,
          "--resize random-crop expects one image of a pair to be a whole number of times as large as the other, and a "
          "--size that this number divides; found {} x {} and {} x {} pixels in {}",
@@ -66,6 +69,7 @@ RawSplit with_halves_stacked(RawSplit split, bool left_is_last) {
   split.image = [=, original = std::move(split.image)](int64_t index, uint8_t* planes) {
     std::vector<uint8_t> image(2 * rows * half);
     original(index, image.data());
+    // Copy all rows of the half that is the image, and then all rows of the half that is the condition.
     for (const bool right : {left_is_last, !left_is_last})
       for (int64_t row = 0; row < rows; ++row) planes = std::copy_n(&image[(2 * row + right) * half], half, planes);
   };
@@ -106,7 +110,8 @@ RawSplit with_conditions_stacked(RawSplit split, int64_t channels) {
       pixels = std::ranges::copy(resize(plane, height, width, Resize::kStretch).pixels, pixels).out;
     }
   };
-  split.pixel_info.bands = split.channels += channels;
+  split.channels += channels;
+  split.pixel_info.bands = split.channels;
   return split;
 }
 

@@ -9,7 +9,8 @@ namespace agon {
 
 /// Reports data that could mean several things, with the flags that choose the likeliest meaning.
 struct DoubtError : Error {
-  /// Makes an Error(kData) of `problem` and `advice`, which is for callers that cannot repeat a command with `flags`.
+  /// Creates an Error(kData) whose message is `problem` followed by `advice`. A caller that can show the user's command
+  /// with `flags` added uses `problem` and `purpose` instead of that message.
   DoubtError(const std::string& problem, const std::string& advice, std::string purpose, std::vector<std::string> flags)
       : Error(ErrorCode::kData, problem + "\n" + advice),
         problem(problem),

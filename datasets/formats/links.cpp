@@ -24,11 +24,14 @@ void check_link(const fs::path& path, const fs::path& folder, const ReadOptions&
 }
 
 void check_links_below(const fs::path& folder, const ReadOptions& options) {
-  std::set<fs::path> followed;
-  for (std::vector<fs::path> pending{folder}; !pending.empty() && !options.follow_links;) {
-    std::error_code error, ignored;  // Readers report what cannot be listed.
+  if (options.follow_links) return;
+  std::set<fs::path> followed;  // targets of links to folders; each is visited once, so that cycles end
+  std::vector<fs::path> pending{folder};
+  while (!pending.empty()) {
+    std::error_code error, ignored;  // A folder that cannot be listed is reported later, by the reader.
     fs::directory_iterator entry(pending.back(), error);
-    for (pending.pop_back(); !error && entry != fs::directory_iterator(); entry.increment(error)) {
+    pending.pop_back();
+    for (; !error && entry != fs::directory_iterator(); entry.increment(error)) {
       if (entry->path().filename().string().starts_with('.')) continue;
       const bool is_link = entry->is_symlink(ignored);
       if (is_link) check_link(*entry, folder, options);
@@ -36,7 +39,7 @@ void check_links_below(const fs::path& folder, const ReadOptions& options) {
       if (!is_link)
         pending.push_back(*entry);
       else if (const auto [target, is_new] = followed.insert(fs::canonical(*entry, ignored)); is_new)
-        pending.push_back(*target);  // It may be hidden.
+        pending.push_back(*target);  // The target may be a hidden folder, which the walk would otherwise skip.
     }
   }
 }

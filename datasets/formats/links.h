@@ -13,16 +13,18 @@ bool leaves_folder(const std::filesystem::path& path, const std::filesystem::pat
 void check_link(const std::filesystem::path& path, const std::filesystem::path& folder, const ReadOptions& options);
 /// Applies check_link() to all that is below `folder` and not hidden. Does nothing for a file.
 void check_links_below(const std::filesystem::path& folder, const ReadOptions& options);
-/// Applies check_link() to a file that is read because it lies beside the file `named`, or beside that link's target.
+/// Checks a file `sibling` that is read along with the file that the user `named`, such as labels.npy with images.npy.
+/// It may lie in the folder of `named`, or in that of its target if `named` is a link. Throws like check_link().
 void check_sibling_link(const std::filesystem::path& sibling, const std::filesystem::path& named,
                         const ReadOptions& options);
 
-/// Name the pointers of Git LFS in messages, and say what to do about them.
-inline constexpr const char *kLfsPointers = "Git LFS pointers",
-                            *kLfsAdvice = "install Git LFS, and run `git lfs pull` in the clone";
+/// Names Git LFS pointer files in messages.
+inline constexpr const char* kLfsPointers = "Git LFS pointers";
+/// Tells the user how to replace Git LFS pointers with the real files.
+inline constexpr const char* kLfsAdvice = "install Git LFS, and run `git lfs pull` in the clone";
 /// Returns true if `file` is a pointer of Git LFS, which a clone has in place of a file that was not downloaded.
 bool is_lfs_pointer(std::span<const std::byte> file);
-/// Throws Error(kData) if the file at `path` is such a pointer.
+/// Throws Error(kData) if the file at `path` is a Git LFS pointer.
 void check_not_lfs_pointer(const std::filesystem::path& path);
 
 }  // namespace agon

@@ -13,10 +13,11 @@ namespace agon {
 
 std::array<int64_t, 256> mask_areas(std::span<const uint8_t> mask) {
   std::array<int64_t, 256> areas{};
-  for (auto run = mask.begin(), end = run; run != mask.end();
-       run = end) {  // Counting each pixel would wait on one counter.
-    end = std::find_if(run, mask.end(), [value = *run](uint8_t other) { return other != value; });
+  // Count runs of equal values. Counting pixel by pixel is slower, because each increment waits for the previous one.
+  for (auto run = mask.begin(); run != mask.end();) {
+    const auto end = std::find_if(run, mask.end(), [value = *run](uint8_t other) { return other != value; });
     areas[*run] += end - run;
+    run = end;
   }
   return areas;
 }
@@ -29,7 +30,8 @@ std::vector<uint8_t> resize_mask(std::span<const uint8_t> mask, int64_t width, i
     uint8_t value;
     std::vector<uint8_t> covered = {};  // [to_height, to_width], from 0 to 255
   };
-  // The order must not depend on the values, which a MaskDecoder assigns as its threads meet them.
+  // Order the classes by area, and then by their first pixel. The values themselves must not decide, because a
+  // MaskDecoder assigns them in an order that depends on its threads.
   const std::array<int64_t, 256> areas = mask_areas(mask);
   std::vector<Class> classes;
   for (int value = 0; value < 256; ++value)
@@ -39,24 +41,31 @@ std::vector<uint8_t> resize_mask(std::span<const uint8_t> mask, int64_t width, i
     return std::ranges::find(mask, a.value) < std::ranges::find(mask, b.value);
   });
 
+  // Resize an indicator image of each class, and give each pixel the class that covers most of it.
   std::vector<uint8_t> resized(to_height * to_width), best(resized.size());
   Image indicator{height, width, 1, std::vector<uint8_t>(mask.size())};
   for (auto& [value, covered] : classes) {
     for (size_t p = 0; p < mask.size(); ++p) indicator.pixels[p] = mask[p] == value ? 255 : 0;
     covered = resize(indicator, to_height, to_width, mode).pixels;
     for (size_t p = 0; p < covered.size(); ++p)
-      if (covered[p] > best[p]) best[p] = covered[p], resized[p] = value;
+      if (covered[p] > best[p]) {
+        best[p] = covered[p];
+        resized[p] = value;
+      }
   }
+  // A class that has kept less than 90% of its expected area takes back the pixels that it covers most.
   for (const auto& [value, covered] : classes) {
-    const int64_t due = std::max<int64_t>(1, (std::accumulate(covered.begin(), covered.end(), int64_t{0}) + 127) / 255);
+    const int64_t expected =
+        std::max<int64_t>(1, (std::accumulate(covered.begin(), covered.end(), int64_t{0}) + 127) / 255);
     const int64_t kept = std::ranges::count(resized, value);
-    if (10 * kept >= 9 * due) continue;
+    if (10 * kept >= 9 * expected) continue;
     std::vector<uint32_t> pixels;
     for (uint32_t p = 0; p < covered.size(); ++p)
       if (covered[p] > 0 && resized[p] != value) pixels.push_back(p);
     // Multiplicative hashing spreads ties over the image.
     std::ranges::sort(pixels, {}, [&cover = covered](uint32_t p) { return std::pair(-cover[p], p * 2654435769u); });
-    for (const uint32_t p : std::span(pixels).first(std::min<size_t>(pixels.size(), due - kept))) resized[p] = value;
+    for (const uint32_t p : std::span(pixels).first(std::min<size_t>(pixels.size(), expected - kept)))
+      resized[p] = value;
   }
   return resized;
 }
@@ -64,11 +73,11 @@ std::vector<uint8_t> resize_mask(std::span<const uint8_t> mask, int64_t width, i
 Annotations resize_masks(Annotations annotations, int64_t height, int64_t width, int64_t to_height, int64_t to_width,
                          std::optional<Resize> mode) {
   if (!annotations.masks) return annotations;
-  const std::span<const uint8_t> all = *annotations.masks;
-  const int64_t area = height * width, count = std::ssize(all) / area;
+  const std::span<const uint8_t> masks = *annotations.masks;
+  const int64_t area = height * width, count = std::ssize(masks) / area;
   const auto resized = std::make_shared<SampleBuffer>(count * to_height * to_width);
   ParallelPass("resizing masks", count).run(count, [&](int64_t i) {
-    std::ranges::copy(resize_mask(all.subspan(i * area, area), width, to_height, to_width, mode),
+    std::ranges::copy(resize_mask(masks.subspan(i * area, area), width, to_height, to_width, mode),
                       resized->begin() + i * to_height * to_width);
   });
   annotations.masks = resized;
@@ -80,22 +89,27 @@ std::string foreground_class(std::span<const uint8_t> mask, const std::vector<ui
   uint8_t smallest = 0;
   for (const uint8_t value : mask_values)
     if (value > 0 && areas[value] > 0 && (smallest == 0 || areas[value] < areas[smallest])) smallest = value;
-  return smallest == 0 ? "background" : mask_values.size() == 2 ? "foreground" : fmt::format("foreground {}", smallest);
+  if (smallest == 0) return "background";
+  return mask_values.size() == 2 ? "foreground" : fmt::format("foreground {}", smallest);
 }
 
 void label_by_foreground(RawSource& source) {
   const std::vector<uint8_t>& values = source.train.annotations.mask_values;
   if (values.empty() || !source.train.labels.empty()) return;
-  std::map<RawSplit*, std::vector<std::string>> names;
+  std::map<RawSplit*, std::vector<std::string>> names;  // the class name of each image
   std::set<std::string> classes;
-  for (RawSplit* split : source.splits())
-    for (int64_t i = 0, area = split->height * split->width; split->annotations.masks && i < split->count; ++i)
-      classes.insert(names[split].emplace_back(
-          foreground_class(std::span(*split->annotations.masks).subspan(i * area, area), values)));
-  for (auto& [split, own] : names) {
+  for (RawSplit* split : source.splits()) {
+    if (!split->annotations.masks) continue;
+    const int64_t area = split->height * split->width;
+    for (int64_t i = 0; i < split->count; ++i) {
+      names[split].push_back(foreground_class(std::span(*split->annotations.masks).subspan(i * area, area), values));
+      classes.insert(names[split].back());
+    }
+  }
+  for (auto& [split, image_classes] : names) {
     split->labels.clear();
     split->class_names.assign(classes.begin(), classes.end());
-    for (const std::string& name : own)
+    for (const std::string& name : image_classes)
       split->labels.push_back(static_cast<int32_t>(std::distance(classes.begin(), classes.find(name))));
   }
   Findings& findings = source.train.findings;
@@ -136,29 +150,30 @@ Dataset with_mask_channels(const Dataset& data, const std::vector<uint8_t>& mask
   const Annotations& annotations = data.annotations();
   if (!annotations.masks || mask_values.empty()) return data;
   const int64_t area = data.height() * data.width();
-  const int64_t size = only_masks ? 0 : data.values_per_item();
+  const int64_t image_values = only_masks ? 0 : data.values_per_item();
   const int64_t channels = AnnotationInfo{.mask_values = mask_values}.mask_channels();
   DatasetContents contents = data.contents();
-  contents.channels = size / area + channels;
+  contents.channels = image_values / area + channels;
   contents.annotations.masks = nullptr;
   contents.annotations.mask_values.clear();
   contents.checksum = data.checksum();
-  const auto extend = [&]<class T>(const T*& samples, MaskChannelLevels<T> levels) {
-    const auto all = std::make_shared<SampleBuffer>(data.count() * contents.channels * area * sizeof(T));
-    const std::vector<std::array<T, 256>> values = mask_channel_tables(annotations, mask_values, levels);
-    T* to = all->as<T>();
+  // Copies each image, followed by its mask channels, into a new buffer, and points `samples` to that buffer.
+  const auto append_mask_channels = [&]<class T>(const T*& samples, MaskChannelLevels<T> levels) {
+    const auto buffer = std::make_shared<SampleBuffer>(data.count() * contents.channels * area * sizeof(T));
+    const std::vector<std::array<T, 256>> tables = mask_channel_tables(annotations, mask_values, levels);
+    T* to = buffer->as<T>();
     for (int64_t i = 0; i < data.count(); ++i) {
-      to = std::copy_n(samples + i * size, size, to);
-      for (const std::array<T, 256>& of_class : values)
-        for (const uint8_t value : std::span(*annotations.masks).subspan(i * area, area)) *to++ = of_class[value];
+      to = std::copy_n(samples + i * image_values, image_values, to);
+      for (const std::array<T, 256>& table : tables)
+        for (const uint8_t value : std::span(*annotations.masks).subspan(i * area, area)) *to++ = table[value];
     }
-    samples = all->as<T>();
-    contents.storage = all;
+    samples = buffer->as<T>();
+    contents.storage = buffer;
   };
   if (data.is_float())
-    extend(contents.floats, MaskChannelLevels<float>{.outside = -1.f, .ignored = 0.f, .inside = 1.f});
+    append_mask_channels(contents.floats, MaskChannelLevels<float>{.outside = -1.f, .ignored = 0.f, .inside = 1.f});
   else
-    extend(contents.images, MaskChannelLevels<uint8_t>{.outside = 0, .ignored = 127, .inside = 255});
+    append_mask_channels(contents.images, MaskChannelLevels<uint8_t>{.outside = 0, .ignored = 127, .inside = 255});
   return Dataset(std::move(contents));
 }
 
@@ -170,6 +185,7 @@ std::vector<uint8_t> overlay_masks(std::span<const uint8_t> images, int64_t heig
   std::vector<uint8_t> pixels;
   for (int64_t i = 0; i < std::ssize(masks); ++i) {
     const int64_t x = i % width, y = i / width % height;
+    // A foreground pixel is on the outline if one of its four neighbors has another value, or lies outside the image.
     const auto differs = [&](bool exists, int64_t offset) { return !exists || masks[i + offset] != masks[i]; };
     const bool is_outline =
         masks[i] > 0 && !annotations.ignores(masks[i]) &&
@@ -193,6 +209,7 @@ Dataset overlay_masks(const Dataset& data) {
                             .class_names = data.class_names(),
                             .image = [&](int64_t index, uint8_t* planes) {
                               const auto mask = data.annotations().masks->begin() + index * area;
+                              // Transpose from [C, H, W] to [H, W, C], draw the outlines, and transpose back.
                               std::vector<uint8_t> image(channels * area);
                               for (int64_t i = 0; i < channels * area; ++i)
                                 image[i % area * channels + i / area] = data.images()[index * channels * area + i];

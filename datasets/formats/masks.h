@@ -7,7 +7,7 @@
 
 namespace agon {
 
-/// Returns the number that stands for a color in a mask: its level if it is a gray, and else a number above 2^24.
+/// Encodes an RGB color of a mask as one number: the level (0 to 255) of a gray, and 2^24 + 0xRRGGBB otherwise.
 constexpr int32_t mask_color(int red, int green, int blue) {
   return red == green && red == blue ? red : 1 << 24 | red << 16 | green << 8 | blue;
 }
@@ -16,7 +16,8 @@ constexpr int32_t mask_color(int red, int green, int blue) {
 inline bool is_binary_mask(const std::vector<uint8_t>& mask_values) {
   return mask_values.size() == 2 && (mask_values[1] == 1 || mask_values[1] == 255);
 }
-/// Returns a mask's `value` as masks with `mask_values` write it; see is_binary_mask().
+/// Converts the foreground value of a binary mask, 1 or 255, to the one that `mask_values` uses. Returns any other
+/// `value` unchanged, and all values unless `mask_values` has exactly two entries.
 inline uint8_t respell_mask_value(uint8_t value, const std::vector<uint8_t>& mask_values) {
   return mask_values.size() == 2 && (value == 1 || value == 255) ? mask_values[1] : value;
 }
@@ -24,9 +25,9 @@ inline uint8_t respell_mask_value(uint8_t value, const std::vector<uint8_t>& mas
 /// Returns the number of pixels of a mask that have each value.
 std::array<int64_t, 256> mask_areas(std::span<const uint8_t> mask);
 
-/// Resizes a mask [height, width] as resize() does its image. A pixel gets the class that covers most of it. A class
-/// that would lose over a tenth of its area that way, as thin structures do, makes it up with the pixels that it covers
-/// most, and keeps at least one.
+/// Resizes a mask [height, width] with the same geometry as resize(). Each pixel gets the class that covers most of it.
+/// A class that would lose over a tenth of its area that way, as thin structures do, takes back the pixels that it
+/// covers most.
 std::vector<uint8_t> resize_mask(std::span<const uint8_t> mask, int64_t width, int64_t to_height, int64_t to_width,
                                  std::optional<Resize> mode);
 /// Applies resize_mask() to all masks of `annotations`, if there are any.
@@ -35,8 +36,8 @@ Annotations resize_masks(Annotations annotations, int64_t height, int64_t width,
 
 /// Returns the name of the class of a `mask`: "background", or else that of its smallest structure.
 std::string foreground_class(std::span<const uint8_t> mask, const std::vector<uint8_t>& mask_values);
-/// Gives unlabeled images with masks their foreground_class(). A generator that takes this class cannot drop rare
-/// foreground, and can be asked for it.
+/// Labels each image with the foreground_class() of its mask, if the source has masks and no labels. A generator that
+/// is conditioned on this class cannot drop a rare structure, and can be asked to draw it.
 void label_by_foreground(RawSource& source);
 
 /// Returns true for the names of the classes that label_by_foreground() gives.

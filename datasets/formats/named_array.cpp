@@ -28,16 +28,17 @@ T load_element(const std::byte* from) {
 
 using ElementConverter = double (*)(const std::byte*);
 
+/// Returns the converter for the type among T... whose size is `bytes`, or null if there is none.
 template <bool kBigEndian, class... T>
 ElementConverter converter_by_size(int64_t bytes) {
-  const ElementConverter all[] = {
+  const ElementConverter converters[] = {
       [](const std::byte* from) { return static_cast<double>(load_element<T, kBigEndian>(from)); }...};
   const int64_t sizes[] = {sizeof(T)...};
   const auto found = std::ranges::find(sizes, bytes);
-  return found == std::end(sizes) ? nullptr : all[found - sizes];
+  return found == std::end(sizes) ? nullptr : converters[found - sizes];
 }
 
-/// Returns null if `type` is not a supported number.
+/// Returns a function that reads one element of `type` as a double, or null if `type` is not a supported number.
 template <bool kBigEndian>
 ElementConverter converter_of(const ElementType& type) {
   switch (type.kind) {
@@ -68,6 +69,7 @@ ElementType ElementType::from_numpy(std::string_view text) {
   if (text.find_first_of("<>|=") == 0) text.remove_prefix(1);
   if (text.starts_with('O')) return {.other = "Python objects"};
   if (text.starts_with('c')) return {.other = "complex numbers"};
+  // What remains is a letter for the kind, followed by the size: in bytes, or in characters for 'U'.
   const size_t letter = text.empty() ? text.npos : std::string_view("biufSU").find(text[0]);
   if (letter == text.npos || std::from_chars(text.begin() + 1, text.end(), type.bytes).ptr != text.end() ||
       type.bytes < 1 || type.bytes > kMaxElementBytes)
@@ -110,7 +112,7 @@ std::string NamedArray::text() const {
 NamedArray string_array(const std::string& name, const std::vector<std::string_view>& strings,
                         const std::string& path) {
   size_t width = 1;
-  for (const std::string_view one : strings) width = std::max(width, one.size());
+  for (const std::string_view text : strings) width = std::max(width, text.size());
   if (width > kMaxElementBytes || width * strings.size() > kMaxStringArrayBytes)
     fail(ErrorCode::kData, "expected short names, found {} strings of up to {} bytes in {} of {}", strings.size(),
          width, json_text(name), path);
@@ -141,6 +143,7 @@ ArrayElements::ArrayElements(const NamedArray& array, const std::string& path)
 std::string ArrayElements::string(int64_t index) const {
   std::string text;
   if (type_.kind == ElementType::kBytes) text.assign(reinterpret_cast<const char*>(at(index)), type_.bytes);
+  // Encode UTF-32 as UTF-8: a lead byte, and up to three continuation bytes of 6 bits each.
   for (int64_t i = 0; type_.kind == ElementType::kUnicode && i < type_.bytes; i += 4) {
     const uint32_t code =
         type_.big_endian ? load_element<uint32_t, true>(at(index) + i) : load_element<uint32_t, false>(at(index) + i);
@@ -148,7 +151,7 @@ std::string ArrayElements::string(int64_t index) const {
     text += static_cast<char>(std::array{0u, 0xc0u, 0xe0u, 0xf0u}[continuations] | code >> 6 * continuations);
     for (int k = continuations - 1; k >= 0; --k) text += static_cast<char>(0x80 | (code >> 6 * k & 0x3f));
   }
-  text.resize(std::strlen(text.c_str()));
+  text.resize(std::strlen(text.c_str()));  // Removes the padding.
   return utf8_text(text);
 }
 

@@ -40,6 +40,7 @@ NpyHeader parse_npy_header(std::span<const std::byte> prefix, const std::string&
   };
   expect(file.size() >= 12 && file.starts_with(kNpyMagic), "its magic string");
   expect(file[6] >= 1 && file[6] <= 3, "format version 1, 2 or 3");
+  // The header's length follows the magic string and the version. It has 2 bytes in version 1, and 4 in later ones.
   const size_t start = file[6] == 1 ? 10 : 12;
   size_t length = 0;
   std::memcpy(&length, file.data() + 8, start - 8);
@@ -47,26 +48,30 @@ NpyHeader parse_npy_header(std::span<const std::byte> prefix, const std::string&
   std::string text(file.substr(start, length));
   std::erase_if(text, [](char c) { return c == ' ' || c == '\n'; });
   std::ranges::replace(text, '"', '\'');
-  const auto after = [&](const std::string& key) {
+  const auto text_after_key = [&](const std::string& key) {
     const size_t at = text.rfind("'" + key + "':");
     expect(at != text.npos, "descr, fortran_order and shape in its header");
     return std::string_view(text).substr(at + key.size() + 3);
   };
 
   NamedArray array{.name = name, .type = {.other = "records"}};
-  if (const std::string_view type = after("descr"); type.starts_with('\''))
+  if (const std::string_view type = text_after_key("descr"); type.starts_with('\''))
     array.type = ElementType::from_numpy(type.substr(1, type.find('\'', 1) - 1));
-  array.fortran_order = after("fortran_order").starts_with("True");
-  expect(array.fortran_order || after("fortran_order").starts_with("False"), "True or False as fortran_order");
-  std::string_view rest = after("shape");
-  const auto skip = [&](char c) { return rest.starts_with(c) && (rest.remove_prefix(1), true); };
-  expect(skip('('), "a tuple as its shape");
-  while (!skip(')')) {
+  array.fortran_order = text_after_key("fortran_order").starts_with("True");
+  expect(array.fortran_order || text_after_key("fortran_order").starts_with("False"), "True or False as fortran_order");
+  std::string_view rest = text_after_key("shape");
+  const auto consume = [&](char c) {
+    if (!rest.starts_with(c)) return false;
+    rest.remove_prefix(1);
+    return true;
+  };
+  expect(consume('('), "a tuple as its shape");
+  while (!consume(')')) {
     const auto [end, error] = std::from_chars(rest.begin(), rest.end(), array.shape.emplace_back());
     expect(error == std::errc() && array.shape.size() <= kMaxNpyAxes, "integers as its shape");
     rest = {end, rest.end()};
-    skip('L');  // Python 2
-    skip(',');
+    consume('L');  // Python 2
+    consume(',');
   }
   expect(array.size() >= 0, "a possible shape");
   return {std::move(array), start + length};
@@ -102,7 +107,8 @@ class NpzCursor {
     return prefix;
   }
 
-  /// Returns the member, which must have at most `limit` bytes, and verifies its CRC. A stored member is not copied.
+  /// Returns the contents of the current member, and verifies its CRC. An uncompressed member is returned as a view
+  /// into the file, and a compressed one as a copy. Throws Error(kData) if it has more than `limit` bytes.
   FileBytes read_all(uint64_t limit) {
     std::shared_ptr<SampleBuffer> copy;
     size_t size = 0;
@@ -110,7 +116,9 @@ class NpzCursor {
     const void* data = nullptr;
     size_t bytes = 0;
     la_int64_t offset = 0;
-    for (int status; (status = archive_read_data_block(zip_.get(), &data, &bytes, &offset)) != ARCHIVE_EOF;) {
+    while (true) {
+      const int status = archive_read_data_block(zip_.get(), &data, &bytes, &offset);
+      if (status == ARCHIVE_EOF) break;
       check(status);
       if (bytes == 0) continue;
       const std::span block(static_cast<const std::byte*>(data), bytes);
@@ -119,7 +127,8 @@ class NpzCursor {
         fail(ErrorCode::kData, "{} is corrupt: {} is longer than its header declares", path_, json_text(name()));
       const bool in_file = std::less_equal()(file_.bytes.data(), block.data()) &&
                            std::less_equal()(block.data() + bytes, file_.bytes.data() + file_.bytes.size());
-      if (in_file && !copy && (stored.empty() || stored.data() + stored.size() == block.data())) {
+      const bool continues_view = stored.empty() || stored.data() + stored.size() == block.data();
+      if (in_file && !copy && continues_view) {
         stored = {block.data() - stored.size(), stored.size() + bytes};
         continue;
       }
@@ -127,7 +136,10 @@ class NpzCursor {
         fail(ErrorCode::kData,
              "{} in {} declares {} bytes, too many to decompress: it is corrupt, or must be saved without compression",
              json_text(name()), path_, limit);
-      if (!copy) std::ranges::copy(stored, (copy = std::make_shared<SampleBuffer>(limit))->as<std::byte>());
+      if (!copy) {
+        copy = std::make_shared<SampleBuffer>(limit);
+        std::ranges::copy(stored, copy->as<std::byte>());
+      }
       std::memcpy(copy->data() + size - bytes, data, bytes);
     }
     return copy ? FileBytes{{copy->as<std::byte>(), size}, copy} : FileBytes{stored, file_.storage};
@@ -196,10 +208,11 @@ std::vector<NamedArray> parse_npz(const FileBytes& file, const std::string& path
     NpyHeader header = parse_npy_header(zip.read_prefix(), name.substr(0, name.size() - 4), path + ":" + name);
     header.array.load = [file, path, member = arrays.size(), start = header.bytes,
                          bytes = header.array.size() * header.array.type.bytes] {
-      NpzCursor again(file, path);
-      for (size_t i = 0; i <= member; ++i) again.next();
-      const FileBytes all = again.read_all(start + bytes);
-      return FileBytes{all.bytes.subspan(std::min(start, all.bytes.size())), all.storage};
+      // libarchive reads members only in order, so open the archive again and skip to this one.
+      NpzCursor cursor(file, path);
+      for (size_t i = 0; i <= member; ++i) cursor.next();
+      const FileBytes contents = cursor.read_all(start + bytes);
+      return FileBytes{contents.bytes.subspan(std::min(start, contents.bytes.size())), contents.storage};
     };
     arrays.push_back(std::move(header.array));
   }
@@ -250,6 +263,8 @@ std::u32string numpy_strings(const std::vector<std::string>& strings) {
   for (const std::string& text : strings) {
     std::u32string& codes = decoded.emplace_back();
     for (const unsigned char c : utf8_text(text)) {
+      // Decode UTF-8. A byte with exactly one leading 1 adds six bits to the last code point; any other starts a new
+      // one.
       if (const int ones = std::countl_one(c); ones == 1)
         codes.back() = codes.back() << 6 | (c & 0x3f);
       else

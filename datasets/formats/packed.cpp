@@ -20,6 +20,7 @@ namespace {
 
 constexpr size_t kMaxVerified = size_t{1} << 30;  // bytes; verifying larger files would delay startup
 
+/// Converts a tensor of labels of type T to int32. Throws Error(kData), naming `path`, if a label does not fit.
 template <class T>
 std::vector<int32_t> widened(const SafeTensor& tensor, const std::string& path) {
   std::vector<int32_t> labels;
@@ -44,6 +45,8 @@ std::vector<int32_t> read_labels(const SafetensorsFile& file) {
        fmt::join(tensor.shape, ", "), file.path());
 }
 
+/// Reads whichever of the groups, sites, attributes, soft labels and masks `file` has. Throws Error(kData) if their
+/// shapes do not fit the samples in `data`.
 Annotations read_annotations(const SafetensorsFile& file, const DatasetContents& data) {
   Annotations annotations{.attribute_names = file.names("attribute_names")};
   if (file.contains("groups")) annotations.groups = file.at("groups", "I32", {data.count}).values<int32_t>();
@@ -68,6 +71,7 @@ Annotations read_annotations(const SafetensorsFile& file, const DatasetContents&
   return annotations;
 }
 
+/// Returns the condition images in `file` as a dataset that shares the storage of `data`, or null if there are none.
 std::shared_ptr<const Dataset> read_conditions(const SafetensorsFile& file, const DatasetContents& data) {
   const SafeTensor* tensor = file.find("conditions");
   if (!tensor) return nullptr;
@@ -81,7 +85,7 @@ std::shared_ptr<const Dataset> read_conditions(const SafetensorsFile& file, cons
                                                    .width = tensor->shape[3],
                                                    .images = reinterpret_cast<const uint8_t*>(tensor->data),
                                                    .storage = data.storage,
-                                                   .checksum = 0});  // That of the samples covers them.
+                                                   .checksum = 0});  // The main dataset's checksum covers them.
 }
 
 /// Returns a function that decodes the images of `split`, which must outlive it, into a file.
@@ -145,16 +149,18 @@ bool is_packed_file(const std::string& path, const ReadOptions& options) {
   check_not_lfs_pointer(path);
   const SafetensorsFile file = SafetensorsFile::open(path);
   if (file.kind() == FileKind::kDataset) return true;
-  const auto fits = [](const SafeTensor& tensor) {
+  // Another program's file counts if all its tensors have the names, types and shapes that agon would write.
+  const auto has_packed_layout = [](const SafeTensor& tensor) {
     const std::vector<int64_t>& shape = tensor.shape;
     if (tensor.name == "labels")
       return shape.size() == 1 && (tensor.dtype == "U8" || tensor.dtype == "I32" || tensor.dtype == "I64");
     if (tensor.name != "images") return tensor.name == "centers";
     if (shape.size() != 4) return false;
-    if (tensor.dtype == "U8") return shape[1] <= 4 || shape[3] > 4 || shape[2] == shape[3];  // channels first
+    // 8-bit images must be plausible as [N, C, H, W], and floats must be 2D points [N, 2, 1, 1].
+    if (tensor.dtype == "U8") return shape[1] <= 4 || shape[3] > 4 || shape[2] == shape[3];
     return tensor.dtype == "F32" && shape[1] == 2 && shape[2] == 1 && shape[3] == 1;
   };
-  return options.labels.empty() && file.contains("images") && std::ranges::all_of(file.tensors(), fits);
+  return options.labels.empty() && file.contains("images") && std::ranges::all_of(file.tensors(), has_packed_layout);
 }
 
 RawSplit unpacked(const Dataset& data) {
@@ -200,6 +206,7 @@ Dataset read_packed(const SafetensorsFile& file, std::shared_ptr<const void> sto
   if (file.contains("labels")) contents.labels = read_labels(file);
   if (images.dtype == "F32") {
     contents.floats = reinterpret_cast<const float*>(images.data);
+    // The floats are used in place, unless the tensor is empty or misaligned.
     if (images.bytes == 0 || reinterpret_cast<uintptr_t>(images.data) % alignof(float) != 0) {
       const auto values = std::make_shared<std::vector<float>>(images.values<float>());
       contents.floats = values->data();
@@ -207,6 +214,7 @@ Dataset read_packed(const SafetensorsFile& file, std::shared_ptr<const void> sto
     }
     set_units(contents, SampleUnits::from_json(file.metadata("units"), contents.channels, contents.height,
                                                contents.width, file.path()));
+    // A mixture of Gaussians also stores its modes, and their standard deviation.
     if (const SafeTensor* centers = file.find("centers")) {
       contents.centers =
           file.at(centers->name, "F32", {centers->shape.empty() ? 0 : centers->shape[0], images.shape[1]})
@@ -222,9 +230,9 @@ Dataset read_packed(const SafetensorsFile& file, std::shared_ptr<const void> sto
     contents.images = reinterpret_cast<const uint8_t*>(images.data);
   }
   // In agon's own files, the checksum of the tensor data is the dataset's checksum. For others, Dataset computes it.
-  const std::string known = file.kind() == FileKind::kDataset ? file.metadata("checksum") : "";
-  if (known.size() == 16 && known.find_first_not_of("0123456789abcdef") == std::string::npos)
-    contents.checksum = std::stoull(known, nullptr, 16);
+  const std::string checksum_hex = file.kind() == FileKind::kDataset ? file.metadata("checksum") : "";
+  if (checksum_hex.size() == 16 && checksum_hex.find_first_not_of("0123456789abcdef") == std::string::npos)
+    contents.checksum = std::stoull(checksum_hex, nullptr, 16);
   return Dataset(std::move(contents));
 }
 

@@ -9,9 +9,9 @@
 
 namespace agon {
 
-/// Returns true if `path` is a packed file that agon wrote, or another .safetensors file that holds nothing but images
-/// or 2D points and their labels in the same layout, unless `options` choose labels. Throws Error(kData) if it is
-/// malformed.
+/// Returns true if `path` is a packed dataset that agon wrote. Also accepts another program's .safetensors file that
+/// holds only images or 2D points, and their labels, in the same layout, unless options.labels is set. Throws
+/// Error(kData) if the file is malformed.
 bool is_packed_file(const std::string& path, const ReadOptions& options);
 
 /// Memory-maps one split in the packed format, a .safetensors file with `images` U8 or F32 [N, C, H, W], optional

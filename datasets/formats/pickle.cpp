@@ -24,11 +24,13 @@ struct PickleObject {
   std::vector<PickleObject*> items;  ///< kSequence; kDict: keys and values in turn; kCall: the arguments and the state
 };
 
+/// Interprets the opcodes of a pickle without running any code. Throws Error(kData) if the pickle is malformed.
 class Unpickler {
  public:
   Unpickler(const FileBytes& file, const std::string& path)
       : file_(file), path_(path), rest_(reinterpret_cast<const char*>(file.bytes.data()), file.bytes.size()) {}
 
+  /// Interprets the whole pickle, which must hold a dict, and returns those of its values that are arrays or lists.
   std::vector<NamedArray> arrays() {
     expect(rest_.starts_with('\x80'), "pickle protocol 2 or later");
     while (step()) expect(objects_.size() + stack_.size() + marks_.size() <= kMaxPickleObjects, "fewer objects");
@@ -188,6 +190,8 @@ class Unpickler {
       return {std::as_bytes(std::span(as(object, PickleObject::kString).text)), file_.storage};
     const auto bytes = std::make_shared<std::vector<std::byte>>();
     for (const unsigned char c : as(item(*object, 0), PickleObject::kString).text) {
+      // The text is stored as UTF-8, in which a Latin-1 character from 0x80 on takes 0xc2 or 0xc3 and a continuation
+      // byte.
       const bool continues = c >> 6 == 2;
       expect(continues ? !bytes->empty() : c < 0xc4, "Latin-1 text");
       if (continues)
@@ -210,19 +214,20 @@ class Unpickler {
     return type;
   }
 
-  /// Converts _frombuffer(elements, dtype, shape, order), or _reconstruct(...) with the state (version, shape, dtype,
-  /// is Fortran, elements).
+  /// Converts a pickled numpy.ndarray. NumPy writes either of two calls, whose `parts` are in different orders:
+  ///   _frombuffer   with the arguments (elements, dtype, shape, order)
+  ///   _reconstruct  with the state (version, shape, dtype, is Fortran, elements)
   NamedArray ndarray(const std::string& name, const PickleObject& call) const {
-    const bool buffer = call.text == "_frombuffer";
-    const PickleObject& parts = buffer ? call : *item(call, 3);
+    const bool is_frombuffer = call.text == "_frombuffer";
+    const PickleObject& parts = is_frombuffer ? call : *item(call, 3);
     NamedArray array{.name = name,
-                     .type = dtype(item(parts, buffer ? 1 : 2)),
-                     .fortran_order = buffer ? text_of(item(parts, 3)) == "F" : item(parts, 3)->integer != 0};
-    for (PickleObject* extent : item(parts, buffer ? 2 : 1)->items)
+                     .type = dtype(item(parts, is_frombuffer ? 1 : 2)),
+                     .fortran_order = is_frombuffer ? text_of(item(parts, 3)) == "F" : item(parts, 3)->integer != 0};
+    for (PickleObject* extent : item(parts, is_frombuffer ? 2 : 1)->items)
       array.shape.push_back(as(extent, PickleObject::kInteger).integer);
     expect(array.shape.size() <= 32 && array.size() >= 0, "a possible shape");
     if (array.type.kind != ElementType::kOther)
-      array.load = [elements = bytes_of(item(parts, buffer ? 0 : 4))] { return elements; };
+      array.load = [elements = bytes_of(item(parts, is_frombuffer ? 0 : 4))] { return elements; };
     return array;
   }
 
@@ -230,18 +235,18 @@ class Unpickler {
   NamedArray list(const std::string& name, const PickleObject& sequence) const {
     if (sequence.items[0]->kind == PickleObject::kString || is_call(sequence.items[0], "encode")) {
       std::vector<std::string_view> strings;
-      for (PickleObject* one : sequence.items) strings.push_back(text_of(one));
+      for (PickleObject* element : sequence.items) strings.push_back(text_of(element));
       return string_array(name, strings, path_);
     }
     const auto numbers = std::make_shared<std::vector<double>>();
-    for (PickleObject* one : sequence.items) {
-      if (one->kind == PickleObject::kInteger) {
-        numbers->push_back(static_cast<double>(one->integer));
+    for (PickleObject* element : sequence.items) {
+      if (element->kind == PickleObject::kInteger) {
+        numbers->push_back(static_cast<double>(element->integer));
         continue;
       }
-      if (!is_call(one, "scalar")) return {.name = name, .type = {.other = "Python objects"}};
+      if (!is_call(element, "scalar")) return {.name = name, .type = {.other = "Python objects"}};
       const NamedArray scalar{
-          .name = name, .type = dtype(item(*one, 0)), .load = [&] { return bytes_of(item(*one, 1)); }};
+          .name = name, .type = dtype(item(*element, 0)), .load = [&] { return bytes_of(item(*element, 1)); }};
       expect(scalar.type.is_number(), "a number");
       numbers->push_back(ArrayElements(scalar, path_).number(0));
     }

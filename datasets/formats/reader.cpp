@@ -37,7 +37,7 @@ std::vector<Reader>& reader_registry() {
   return readers;
 }
 
-/// Returns the end of a message that lists the formats of this build.
+/// Returns a sentence to append to a list of formats, on those that this build lacks; empty if it has them all.
 const char* missing_formats() {
   return import_steps() ? "" : ". Arrays, and images other than PNG and JPEG, need a build with -DAGON_IMPORT=ON";
 }
@@ -86,6 +86,7 @@ RawSplit with_flips(const RawSplit& original) {
   RawSplit split = repeated(original, 2);
   if (original.conditions) split.conditions = std::make_shared<RawSplit>(with_flips(*original.conditions));
   const int64_t area = split.height * split.width;
+  // The copies at odd indices are the mirrored ones. Masks are flipped now, and images when they are decoded.
   for (int64_t i = 1; split.annotations.masks && i < split.count; i += 2)
     flip_rows(std::span(*split.annotations.masks).subspan(i * area, area), split.width, 1);
   split.image = [image = original.image, bytes = split.image_bytes(), width = split.width,
@@ -109,12 +110,13 @@ RawSplit scaled(RawSplit split, ReadOptions options) {
   const int64_t height = split.height, width = split.width, channels = split.channels;
   const int64_t to_height = options.size, to_width = options.width > 0 ? options.width : options.size;
   if (options.size == 0 || (height == to_height && width == to_width)) return split;
+  // Images and their conditions are resized separately, by the same factor.
   if (const std::shared_ptr<const RawSplit> conditions = std::exchange(split.conditions, nullptr)) {
-    const ImageSize own{conditions->height, conditions->width};
-    options.crop_step = crop_step_of({height, width}, own, options, split.name);
+    const ImageSize condition_size{conditions->height, conditions->width};
+    options.crop_step = crop_step_of({height, width}, condition_size, options, split.name);
     split = scaled(std::move(split), options);
     split.conditions = std::make_shared<RawSplit>(
-        scaled(*conditions, options_for_conditions(options, {height, width}, own, {to_height, to_width})));
+        scaled(*conditions, options_for_conditions(options, {height, width}, condition_size, {to_height, to_width})));
     return split;
   }
   note_cropping(height, width, options, split.findings);
@@ -125,6 +127,7 @@ RawSplit scaled(RawSplit split, ReadOptions options) {
   if (cropped_fraction(height, width, {.size = options.size, .width = options.width}) > 0)
     split.pixel_info.resize = options.resize.value_or(Resize::kCrop);
   if (options.resize == Resize::kRandomCrop) {
+    // Each image is repeated once for each patch. A patch's position depends only on its index, so masks match images.
     const int64_t crops = options.crops_of(height, width), area = height * width;
     const auto masks = std::exchange(split.annotations.masks, nullptr);
     split = repeated(std::move(split), crops);
@@ -167,15 +170,16 @@ RawSplit in_channels(RawSplit split, int64_t channels) {
   return split;
 }
 
-/// Warns about classes that are probably not what the user means.
+/// Adds warnings about suspicious class names, and about a class that occurs only in the test split.
 void warn_about_classes(RawSource& source) {
   RawSplit& train = source.train;
   add_findings(train.findings, class_warnings(train.class_names));
-  if (!source.test || train.labels.empty() ||
-      (train.annotations.masks && !train.class_names.empty() && is_foreground_class(train.class_names.back())))
-    return;
+  const bool has_classes_from_masks =
+      train.annotations.masks && !train.class_names.empty() && is_foreground_class(train.class_names.back());
+  if (!source.test || train.labels.empty() || has_classes_from_masks) return;
   const std::set<int32_t> trained(train.labels.begin(), train.labels.end());
-  const auto unseen = std::ranges::find_if(source.test->labels, [&](int32_t one) { return !trained.contains(one); });
+  const auto unseen =
+      std::ranges::find_if(source.test->labels, [&](int32_t label) { return !trained.contains(label); });
   if (unseen != source.test->labels.end())
     add_findings(
         train.findings,
@@ -185,18 +189,25 @@ void warn_about_classes(RawSource& source) {
               *unseen < std::ssize(train.class_names) ? train.class_names[*unseen] : std::to_string(*unseen))}});
 }
 
-/// Applies options.masks and options.attributes as far as the reader has not.
+/// Applies the options that drop or split off annotations, such as --masks none. Throws Error(kData) if `options` ask
+/// for masks, conditions or attributes that the source does not have.
 void select_annotations(RawSource& source, const ReadOptions& options) {
   if (options.masks == "last-channel") require_import("--masks last-channel").split_off_masks(source, options);
   for (RawSplit* split : source.splits()) {
     Annotations& annotations = split->annotations;
-    if (options.masks == "none") annotations.masks = nullptr, annotations.mask_values.clear();
-    if (options.attributes == "none") annotations.attributes.clear(), annotations.attribute_names.clear();
+    if (options.masks == "none") {
+      annotations.masks = nullptr;
+      annotations.mask_values.clear();
+    }
+    if (options.attributes == "none") {
+      annotations.attributes.clear();
+      annotations.attribute_names.clear();
+    }
     if (!options.classes.empty()) annotations.soft_labels.clear();  // The classes are renumbered.
   }
   const Annotations& found = source.train.annotations;
-  if (!found.masks && options.masks != "none" &&
-      (!options.masks.empty() || !options.mask_classes.empty() || options.mask_threshold))
+  const bool has_mask_options = !options.masks.empty() || !options.mask_classes.empty() || options.mask_threshold;
+  if (!found.masks && options.masks != "none" && has_mask_options)
     fail(
         ErrorCode::kData,
         "expected masks in {}, found none; name them with --images and --masks PATTERN, in the column mask of a table, "
@@ -210,6 +221,7 @@ void select_annotations(RawSource& source, const ReadOptions& options) {
          source.train.name);
 }
 
+/// Hashes an image [channels, pixels]. An RGB image with three equal channels gets the hash of its gray version.
 template <class Value>
 uint64_t hash_planes(std::span<const Value> planes, int64_t channels) {
   const size_t area = planes.size() / channels;
@@ -229,9 +241,9 @@ RawSplit subset(const RawSplit& split, std::vector<int32_t> indices) {
   if (split.keys)
     part.keys = [indices, all_keys = split.keys] {
       const std::vector<uint64_t> keys = all_keys();
-      std::vector<uint64_t> own;
-      for (const int32_t i : indices) own.push_back(keys[i]);
-      return own;
+      std::vector<uint64_t> selected;
+      for (const int32_t i : indices) selected.push_back(keys[i]);
+      return selected;
     };
   part.image = [indices = std::move(indices), image = split.image](int64_t index, uint8_t* pixels) {
     image(indices[index], pixels);
@@ -275,8 +287,8 @@ void apply_classes(const std::vector<std::string>& classes, const std::string& s
 
 RegisterReader::RegisterReader(Reader reader) {
   auto& list = reader_registry();
-  const auto after = [](const Reader& a, const Reader& b) { return a.rank < b.rank; };
-  const auto place = std::upper_bound(list.begin(), list.end(), reader, after);
+  const auto has_lower_rank = [](const Reader& a, const Reader& b) { return a.rank < b.rank; };
+  const auto place = std::upper_bound(list.begin(), list.end(), reader, has_lower_rank);
   list.insert(place, std::move(reader));
 }
 
@@ -295,6 +307,7 @@ const Reader& reader(const std::string& kind) {
 const Reader& detect_format(const std::filesystem::path& path, const ReadOptions& options) {
   check_not_lfs_pointer(path);
   if (!options.images.empty()) return reader(options.images.ends_with(".npy") ? "npy-folder" : "folder");
+  // Open the folder once, so that a missing permission is reported as such, and not as an unknown format.
   if (std::filesystem::is_directory(path)) readable([&] { return std::filesystem::directory_iterator(path); });
   std::vector<std::string> kinds;
   for (const Reader& candidate : readers()) {
@@ -312,10 +325,11 @@ const Reader& detect_format(const std::filesystem::path& path, const ReadOptions
 
 namespace {
 
-/// Returns the options with which a reader reads images that are then split into halves; otherwise `options`.
+/// Returns the options to pass to the reader. They equal `options` unless each file holds a pair side by side: such
+/// files are read at their full size, because their halves are resized separately later.
 ReadOptions options_for_whole_images(const ReadOptions& options) {
   ReadOptions whole = options;
-  if (options.splits_halves()) {  // The halves are resized one by one.
+  if (options.splits_halves()) {
     whole.default_height = options.size > 0 ? options.size : 64;
     whole.default_width = 2 * (options.width > 0 ? options.width : whole.default_height);
     whole.size = whole.width = 0;
@@ -324,7 +338,8 @@ ReadOptions options_for_whole_images(const ReadOptions& options) {
   return whole;
 }
 
-/// Adds findings that name the layout, unless the reader has done so, and the data in `path` that it has not read.
+/// Adds a finding that names the dataset's layout, unless the reader has added one, and another if `path` also holds
+/// data that the reader has not read. Throws Error(kUsage) if --images is given for a standard dataset.
 void note_layout_and_other_data(const Reader& reader, const std::filesystem::path& path, const ReadOptions& options,
                                 Findings& findings) {
   const bool is_standard =
@@ -340,12 +355,13 @@ void note_layout_and_other_data(const Reader& reader, const std::filesystem::pat
   if (!other.message.empty()) findings.push_back({Finding::kOtherData, other.message});
 }
 
-/// Gives the splits of pixels the same channels and the size that `options` ask for, and splits paired halves.
+/// Converts the 8-bit splits to the channels and size that `options` ask for. By default, all get the channels of the
+/// split with the most. Side-by-side pairs are separated into images and conditions.
 void convert_channels_and_size(RawSource& source, const ReadOptions& options) {
-  const int64_t max = std::max(source.train.channels, source.test ? source.test->channels : 0);
+  const int64_t most_channels = std::max(source.train.channels, source.test ? source.test->channels : 0);
   for (RawSplit* split : source.splits()) {
     if (split->is_float()) continue;
-    *split = in_channels(std::move(*split), options.channels > 0 ? options.channels : max);
+    *split = in_channels(std::move(*split), options.channels > 0 ? options.channels : most_channels);
     if (options.channels > 0 && split->channels != options.channels)
       fail(ErrorCode::kData, "cannot convert the {} channels of {} to {}; remove --channels", split->channels,
            split->name, options.channels);
@@ -412,8 +428,10 @@ RawSource read_raw(const Reader& reader, const std::filesystem::path& path, cons
   check_for_identifiers(source.train, options);
   warn_about_classes(source);
 
-  options.on_read ? options.on_read(source)
-                  : ReadingReport::add(source.train.name, source.train.findings, source.skipped);
+  if (options.on_read)
+    options.on_read(source);
+  else
+    ReadingReport::add(source.train.name, source.train.findings, source.skipped);
   note_left_out_files(source);
   if (source.test) {
     source.test->findings = source.train.findings;
@@ -427,8 +445,10 @@ void for_each_block(const RawSplit& split, const std::function<void(const uint8_
   const int64_t block_bytes = std::min(threads * kBlockBytesPerThread, kMaxBlockBytes);
   const int64_t block = std::min(split.count, std::max(threads, block_bytes / split.image_bytes()));
   ParallelPass pass("decoding " + split.name, split.count);
-  std::vector<uint8_t> decoded, taken;
-  std::future<void> taking;  // overlaps with decoding the next block
+  // Double buffering: `take` consumes one block on another thread while the next one is decoded.
+  std::vector<uint8_t> decoded;
+  std::vector<uint8_t> taken;
+  std::future<void> taking;
   for (int64_t first = 0; first < split.count; first += block) {
     const int64_t images = std::min(block, split.count - first);
     decoded.resize(images * split.image_bytes());

@@ -20,7 +20,8 @@ constexpr int64_t kMaxImageSide = 4096;
 
 /// Stands for --window each, which maps each file by its own percentiles.
 struct WindowOfEachFile {};
-/// Holds the value of --window. Without one, values of more than 8 bits get their file's window, or one from the data.
+/// Holds the value of --window, the range of values that is mapped to the levels 0..255. By default, images of more
+/// than 8 bits use the window that their file declares, or else one that is computed from the data.
 using WindowOption = std::variant<std::monostate, Window, WindowOfEachFile>;
 
 /// Holds the options with which a dataset is read.
@@ -46,7 +47,7 @@ struct ReadOptions {
   std::vector<int32_t> mask_classes;     ///< values or mask_color()s that become 0, 1, ...; empty: values are kept
   std::optional<double> mask_threshold;  ///< values from this one on become 1, and the others 0
   std::string attributes;                ///< "none", or [FILE:]COLUMN,... or names of arrays; empty: by the labels
-  int64_t depth = 0;   ///< the frames of a file are one volume, whose channels are this many slices; 0: they are images
+  int64_t depth = 0;   ///< reads each file as one volume, with this many slices as channels; 0: each frame is an image
   int64_t crops = 16;  ///< patches of each image, with Resize::kRandomCrop
   bool keeps_generated = false;      ///< generated images are read even if there are real ones beside them
   bool flip = false;                 ///< each image also occurs mirrored
@@ -67,7 +68,7 @@ struct ReadOptions {
   const Window* fixed_window() const { return std::get_if<Window>(&window); }
   /// Returns true for --window each.
   bool windows_each_file() const { return std::holds_alternative<WindowOfEachFile>(window); }
-  /// Returns true if `masks` says where they are, in files or arrays of their own.
+  /// Returns true if `masks` names separate files or an array that hold the masks.
   bool has_mask_files() const { return !masks.empty() && masks != "none" && masks != "last-channel"; }
   /// Returns true if each file holds a pair side by side.
   bool splits_halves() const { return paired == "left" || paired == "right"; }
@@ -87,7 +88,7 @@ enum class Lack { kNothing, kSplit, kMask, kCondition, kLabel, kAttribute, kSite
 struct SkippedFile {
   std::string name;
   std::string reason;          ///< files with the same reason are counted together
-  Lack lack = Lack::kNothing;  ///< if it is left out for that
+  Lack lack = Lack::kNothing;  ///< what the file lacks, if that is why it is left out
 };
 
 /// Describes one split whose images are decoded lazily, so that a dataset larger than memory can be converted.
@@ -135,8 +136,8 @@ struct RawSource {
   RawSplit train;
   std::optional<RawSplit> test;
   std::vector<SkippedFile> skipped;
-  bool has_unused_arrays = false;  ///< other than the provenance of samples
-  std::string class_pattern;       ///< see Index
+  bool has_unused_arrays = false;  ///< the source has arrays that were not read, apart from "provenance"
+  std::string class_pattern;       ///< see Index::class_pattern
 
   /// Returns the training split and, if there is one, the test split.
   std::vector<RawSplit*> splits() { return test ? std::vector{&train, &*test} : std::vector{&train}; }

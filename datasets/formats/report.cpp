@@ -29,8 +29,11 @@ ReadingReport::~ReadingReport() {
   constexpr int64_t kMaxLines = 5;
   if (outermost_report != this) return;
   outermost_report = nullptr;
-  if (is_silent_ && std::uncaught_exceptions() == 0) return;  // A warning may explain an error.
-  std::vector<std::string> lines, notes, reasons;
+  // Even a silent report is logged while an exception propagates, because a warning may explain the error.
+  if (is_silent_ && std::uncaught_exceptions() == 0) return;
+  std::vector<std::string> lines;  // always shown
+  std::vector<std::string> notes;  // on the layout; shown as far as they fit into kMaxLines
+  std::vector<std::string> reasons;
   for (const auto& [reason, names] : skipped_)
     reasons.push_back(fmt::format("{} {} ({}): {}", names.size(), names.size() == 1 ? "file" : "files", reason,
                                   first_names(names, 3)));
@@ -40,7 +43,7 @@ ReadingReport::~ReadingReport() {
       log_info("{}: {}", first_names(sources, 1), finding.message());
     else if (finding.severity() == Severity::kWarning)
       lines.push_back(fmt::format("warning: {}: {}", format_list(sources), finding.message()));
-    else if (finding.kind != Finding::kLayout)  // What was done to the pixels is never folded.
+    else if (finding.kind != Finding::kLayout)
       lines.push_back(fmt::format("{}: {}", first_names(sources, 1), finding.message()));
     else
       notes.push_back(fmt::format("{}: {}", first_names(sources, 1), finding.message()));
@@ -54,7 +57,7 @@ ReadingReport::~ReadingReport() {
 }
 
 void ReadingReport::add(const std::string& source, const Findings& findings, const std::vector<SkippedFile>& skipped) {
-  ReadingReport fallback{ReadOptions()};
+  ReadingReport fallback{ReadOptions()};  // becomes the outermost report if this thread has none
   ReadingReport& report = *outermost_report;
   for (const SkippedFile& file : skipped) report.skipped_[file.reason].push_back(file.name);
   for (const Finding& finding : findings) {
@@ -65,7 +68,7 @@ void ReadingReport::add(const std::string& source, const Findings& findings, con
 }
 
 Findings warnings_among(Findings findings) {
-  std::erase_if(findings, [](const Finding& one) { return one.severity() != Severity::kWarning; });
+  std::erase_if(findings, [](const Finding& finding) { return finding.severity() != Severity::kWarning; });
   return findings;
 }
 

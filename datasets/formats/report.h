@@ -6,9 +6,10 @@
 
 namespace agon {
 
-/// Collects the findings while this thread reads data, and finally logs each once for all sources: the layout, the
-/// files that were left out, all warnings and notes on pixels, and as many other notes as fit into five lines. Does
-/// nothing inside another one, and logs nothing with ReadOptions::on_read.
+/// Collects the findings (notes and warnings about a dataset) while this thread reads data. Its destructor logs each
+/// finding once, however many sources have it; notes on the layout are cut short to fit the report into five lines.
+///
+/// Reports may be nested, and only the outermost one logs. If ReadOptions::on_read is set, it logs only on errors.
 class ReadingReport {
  public:
   explicit ReadingReport(const ReadOptions& options);

@@ -13,7 +13,7 @@ namespace agon {
 /// Holds the number of bytes at each end of a file in which signatures are sought.
 constexpr size_t kSignatureBytes = 4096;
 
-/// Ends the header of the NumPy arrays that agon writes. The format has no metadata, but whitespace is free.
+/// Marks the NumPy arrays that agon writes. The format has no metadata, so the header ends in this unusual spacing.
 constexpr std::string_view kNpySignature = ",),     }";
 
 /// Returns true if `signature` is near the start or the end of `file`. Searches the decompressed start of gzip data.
@@ -29,7 +29,8 @@ bool is_generated(const std::string& path);
 /// Removes generated samples from the `paths` that make up a dataset, with a warning, unless all are generated.
 void erase_generated(std::vector<std::string>& paths);
 
-/// Throws Error(kData) if `part`, which its name makes a part of the real dataset `path`, holds generated samples.
+/// Throws Error(kData) if the real dataset `path` would be mixed with generated samples in `part`, a file that is read
+/// along with it because of its name, such as x_test.npy with x_train.npy.
 void check_not_generated(const std::string& part, const std::string& path);
 
 }  // namespace agon

@@ -13,22 +13,22 @@ namespace {
 constexpr const char* kWhyNotFromData =
     "sites cannot use a window from the data, which differs between sites and leaks information";
 
-/// Returns the percentiles 0.5 and 99.5 of `sample`, or its extremes if those are equal, and what it has chosen.
-/// Reorders `sample`, which must be finite and not empty.
+/// Returns the window between the percentiles 0.5 and 99.5 of `sample`, or between its extremes if those percentiles
+/// are equal, with a phrase that names the choice. Reorders `sample`, which must be finite and not empty.
 std::pair<Window, const char*> sample_percentiles(std::vector<float>& sample) {
-  const auto ranked = [&](auto position) {
+  const auto value_at_rank = [&](auto position) {
     std::nth_element(sample.begin(), position, sample.end());
     return static_cast<double>(*position);
   };
-  const auto without = [&](std::ptrdiff_t outliers) {
-    return Window{ranked(sample.begin() + outliers), ranked(sample.end() - 1 - outliers)};
+  const auto range_without = [&](std::ptrdiff_t outliers) {
+    return Window{value_at_rank(sample.begin() + outliers), value_at_rank(sample.end() - 1 - outliers)};
   };
-  const Window window = without(std::ssize(sample) / 200);
+  const Window window = range_without(std::ssize(sample) / 200);
   if (window.low < window.high) return {window, "percentiles 0.5 and 99.5"};
-  return {without(0), "minimum and maximum"};  // sparse data, such as masks
+  return {range_without(0), "minimum and maximum"};  // sparse data, such as masks
 }
 
-/// Returns `window`, with a positive width if it has none.
+/// Returns `window`, with its upper end raised if both ends are equal.
 Window with_positive_width(Window window) {
   if (window.low == window.high) window.high += std::max(1.0, std::abs(window.low));
   return window;
@@ -89,13 +89,14 @@ double cropped_fraction(int64_t height, int64_t width, const ReadOptions& option
 void note_cropping(int64_t height, int64_t width, const ReadOptions& options, Findings& findings) {
   const double fraction = cropped_fraction(height, width, options);
   if (fraction == 0) return;
-  const bool swapped =
+  // --size takes the height first. If the other order crops less, the user has probably mixed them up.
+  const bool transposed_fits_better =
       options.width > 0 && cropped_fraction(height, width, {.size = options.width, .width = options.size}) < fraction;
   findings.push_back(
       {Finding::kPixels,
        fmt::format("Center-cropping cuts off up to {:.0f}% of an image; --resize pad or stretch keeps all of it{}.",
                    std::ceil(100 * fraction),
-                   swapped
+                   transposed_fits_better
                        ? fmt::format(". The height comes first: --size {}x{} fits better", options.width, options.size)
                        : "")});
 }

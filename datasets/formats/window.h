@@ -6,7 +6,7 @@
 
 #include "datasets/formats/reader.h"
 
-// Maps values of more than 8 bits to pixels.
+// Maps values of more than 8 bits to pixels. A window is the range of values that becomes the levels 0..255.
 
 namespace agon {
 
@@ -25,7 +25,8 @@ bool uses_little_of(const Window& range, const Window& window);
 /// Throws Error(kData), asking for --window, unless the window of `source` may be computed from its values.
 void check_may_use_data(const ReadOptions& options, const std::string& source);
 
-/// Throws Error(kData) if the dataset `path` has a window from the data, and `options` allow none.
+/// Throws Error(kData) if the window of the dataset `path` was computed from its values, but options.data_dependent
+/// forbids that.
 void check_window_allowed(const PixelInfo& info, const ReadOptions& options, const std::string& path);
 
 /// Returns the window from the 0.5th to the 99.5th percentile of the finite values in `sample`, and records it in
@@ -34,11 +35,12 @@ void check_window_allowed(const PixelInfo& info, const ReadOptions& options, con
 Window percentile_window(std::vector<float> sample, const Window& type_range, const ReadOptions& options,
                          const std::string& source, Findings& findings, PixelInfo& info);
 
-/// Returns the same percentiles of one file's `sample`, which must be finite and not empty, and records nothing.
+/// Returns the window from the 0.5th to the 99.5th percentile of one file's values, for --window each. `sample` must be
+/// finite and not empty.
 Window own_window(std::vector<float> sample);
 
-/// Returns the fraction of an image of `height` x `width` pixels that the size of `options` cuts off without having
-/// been asked to by --resize.
+/// Returns the fraction of an image of `height` x `width` pixels that the default center crop to options.size cuts off.
+/// Returns 0 if there is no size, or if the user has chosen a mode with --resize.
 double cropped_fraction(int64_t height, int64_t width, const ReadOptions& options);
 
 /// Adds a note if cropped_fraction() is not zero.

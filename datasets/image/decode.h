@@ -30,11 +30,13 @@ struct ImageHeader {
   int64_t height = 0;    ///< pixels, after EXIF orientation
   int64_t width = 0;     ///< pixels, after EXIF orientation
   int64_t channels = 0;  ///< 1: gray, 2: gray and alpha, 3: RGB, 4: RGB and alpha
-  bool deep = false;     ///< the values are not display-ready 8-bit pixels, and come in Frame::values
-  std::string note;  ///< what of the file is not decoded, or why it has no frames; the same phrase for all such files
-  uint64_t patient =
-      0;  ///< DICOM: a hash of the PatientID, or 0 if it is empty; for grouping files, never to be written
-  std::vector<std::string> remarks;  ///< what else the user must know; the same phrases for all such files
+  bool deep = false;     ///< the samples are not plain 8-bit pixels (e.g. 16-bit), and come in Frame::values
+  /// Says which part of the file is not decoded, or why the file has no frames. It is a fixed phrase without file
+  /// names.
+  std::string note;
+  /// Holds a hash of DICOM's PatientID, or 0 if that is empty. It only serves to group files, and must never be saved.
+  uint64_t patient = 0;
+  std::vector<std::string> remarks;  ///< further fixed phrases that tell the user how the file was interpreted
   PixelInfo declared;                ///< the modality, units, intent and orientation that the file declares
   int64_t volumes = 1;      ///< NIfTI: the time points or contrasts, of which each has an equal part of the frames
   double pixel_aspect = 1;  ///< a pixel's height divided by its width
@@ -46,7 +48,7 @@ struct ImageHeader {
   /// Is the offset of the compressed pixels, in bytes, if the file supports DecodeOptions::reduction (JPEG); else 0.
   size_t reducible_from = 0;
   bool flips_rows = false;          ///< the EXIF orientation reverses the order of the frame's rows
-  bool flips_columns = false;       ///< and that of its columns
+  bool flips_columns = false;       ///< the EXIF orientation reverses the order of the frame's columns
   bool has_burned_in_text = false;  ///< DICOM: the file declares that its pixels identify the patient
   bool is_accessory = false;        ///< DICOM: a localizer, or a secondary capture such as a dose report
 };

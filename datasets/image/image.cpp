@@ -29,6 +29,7 @@ struct ImageLayout {
   }
 };
 
+/// Implements make_grid() for `count` images, each of which is stored as `from` says.
 Image lay_out(const uint8_t* images, int64_t count, const ImageLayout& from, const GridOptions& options) {
   const auto [height, width, channels, planar] = from;
   if (count < 1 || height < 1 || width < 1 || !is_drawable(channels))
@@ -37,10 +38,11 @@ Image lay_out(const uint8_t* images, int64_t count, const ImageLayout& from, con
   int64_t columns =
       std::min(count, options.columns > 0 ? options.columns : static_cast<int64_t>(std::ceil(std::sqrt(count))));
   int64_t scale = options.scale > 0 ? options.scale : std::max<int64_t>(1, kReadableHeight / height);
-  const int64_t border = std::max<int64_t>(0, options.border), max = kMaxGridSide - border;
+  const int64_t border = std::max<int64_t>(0, options.border);
+  const int64_t usable_width = kMaxGridSide - border;
   // If a row is too wide, reduce the magnification first and then the number of columns.
-  scale = std::clamp<int64_t>((max / columns - border) / width, 1, scale);
-  columns = std::clamp<int64_t>(max / (width * scale + border), 1, columns);
+  scale = std::clamp<int64_t>((usable_width / columns - border) / width, 1, scale);
+  columns = std::clamp<int64_t>(usable_width / (width * scale + border), 1, columns);
   const int64_t rows = (count + columns - 1) / columns;
   Image grid{.height = rows * (height * scale + border) + border,
              .width = columns * (width * scale + border) + border,
@@ -70,8 +72,9 @@ double cubic(double x) {
   return x < 2 ? ((-0.5 * x + 2.5) * x - 4) * x + 2 : 0;
 }
 
-/// Sets the normalized `weights` of an output pixel at `center` of `from` input pixels, with `step` of these per output
-/// pixel. Returns the index of the first input pixel.
+/// Computes the normalized bicubic `weights` of one output pixel, and returns the index of the first input pixel that
+/// they apply to. `center` is the output pixel's position, `step` its width, and `from` the length of the line, all in
+/// input pixels.
 int64_t cubic_weights(double center, double step, int64_t from, std::vector<double>& weights) {
   const double scale = std::max(step, 1.0);
   const auto first = std::max<int64_t>(0, static_cast<int64_t>(center - 2 * scale + 0.5));
@@ -83,7 +86,7 @@ int64_t cubic_weights(double center, double step, int64_t from, std::vector<doub
   return first;
 }
 
-/// Resizes along one axis: x [count, from, channels] -> y [count, to, channels].
+/// Resizes along one axis with the bicubic filter: x [count, from, channels] -> y [count, to, channels].
 template <class T>
 void resize_lines(const T* x, int64_t count, int64_t from, int64_t channels, float* y, int64_t to) {
   const double step = static_cast<double>(from) / static_cast<double>(to);
@@ -149,13 +152,16 @@ void resize_square(const uint8_t* x, int64_t from, int64_t stride, int64_t chann
     for (const auto& [index, weight] : taps[i]) sum += pixels[index] * weight;
     return sum;
   };
+  // A Pixel always has four lanes. Images with fewer channels repeat their last channel.
   const int64_t second = std::min<int64_t>(1, channels - 1), third = std::min<int64_t>(2, channels - 1);
-  std::array<float, 256> unit;
-  for (int value = 0; value < 256; ++value) unit[value] = static_cast<float>(value) / 255.f;
+  std::array<float, 256> to_unit_range;
+  for (int value = 0; value < 256; ++value) to_unit_range[value] = static_cast<float>(value) / 255.f;
+  // Filter each row into the transposed buffer `columns`, and then each column into `y`.
   for (int64_t row = 0; row < from; ++row) {
     const uint8_t* pixel = x + row * stride;
     for (int64_t i = 0; i < from; ++i, pixel += channels)
-      line[i] = Pixel{unit[pixel[0]], unit[pixel[second]], unit[pixel[third]], unit[pixel[channels - 1]]};
+      line[i] = Pixel{to_unit_range[pixel[0]], to_unit_range[pixel[second]], to_unit_range[pixel[third]],
+                      to_unit_range[pixel[channels - 1]]};
     for (int64_t i = 0; i < to; ++i) columns[i * from + row] = filter(line.data(), i);
   }
   for (int64_t i = 0; i < to; ++i)
@@ -190,7 +196,8 @@ std::vector<FixedTaps> bicubic_taps(int64_t from, float begin, float end, int64_
 
 constexpr int64_t kLanes = 32;  // values that are filtered at once
 
-/// Filters across rows of `size` bytes, a multiple of kLanes: x [any, size] -> y [taps, size].
+/// Computes each row of y [taps.size(), size] as the weighted sum of the rows of x [rows, size] that its taps name, in
+/// fixed point. `size` must be a multiple of kLanes.
 [[gnu::always_inline]] inline void filter_lanes(const uint8_t* x, int64_t size, const std::vector<FixedTaps>& taps,
                                                 uint8_t* __restrict y) {
   for (const auto& [first, weights] : taps)
@@ -275,9 +282,12 @@ Image make_grid_planar(const uint8_t* images, int64_t count, int64_t channels, i
 
 void convert_planes(const uint8_t* from, int64_t from_channels, uint8_t* to, int64_t to_channels, int64_t pixels) {
   for (int64_t i = 0; i < to_channels * pixels; ++i)
-    to[i] = from_channels == to_channels ? from[i]
-            : from_channels == 1         ? from[i % pixels]
-                                         : gray_of(from[i], from[i + pixels], from[i + 2 * pixels]);
+    if (from_channels == to_channels)
+      to[i] = from[i];
+    else if (from_channels == 1)
+      to[i] = from[i % pixels];
+    else
+      to[i] = gray_of(from[i], from[i + pixels], from[i + 2 * pixels]);
 }
 
 Image center_crop_resize(const Image& image, int64_t side) {
@@ -297,19 +307,22 @@ Image center_crop_resize(const Image& image, int64_t side) {
 }
 
 Image resize_box(const Image& image, const ImageBox& box, int64_t height, int64_t width) {
-  // Returns the taps of a pass, counted from the first pixel that they read, with that pixel and the number of them.
-  const auto pass = [](int64_t from, double begin, double size, int64_t to) {
+  // Returns the filter taps of one axis, the first input pixel that they read, and the number of pixels that they read.
+  // The taps' indices are relative to that first pixel.
+  const auto plan_axis = [](int64_t from, double begin, double size, int64_t to) {
     std::vector<FixedTaps> taps = bicubic_taps(from, static_cast<float>(begin), static_cast<float>(begin + size), to);
     const int64_t first = taps.front().first, count = taps.back().first + std::ssize(taps.back().weights) - first;
-    for (FixedTaps& one : taps) one.first -= first;
+    for (FixedTaps& tap : taps) tap.first -= first;
     return std::tuple(std::move(taps), first, count);
   };
-  const auto [vertical, top, rows] = pass(image.height, box.top, box.height, height);
-  const auto [horizontal, left, columns] = pass(image.width, box.left, box.width, width);
-  const int64_t C = image.channels, stride = image.width * C, padded = (width * C + kLanes - 1) / kLanes * kLanes;
+  const auto [vertical, top, rows] = plan_axis(image.height, box.top, box.height, height);
+  const auto [horizontal, left, columns] = plan_axis(image.width, box.left, box.width, width);
+  const int64_t C = image.channels;
+  const int64_t stride = image.width * C;
+  const int64_t padded = (width * C + kLanes - 1) / kLanes * kLanes;  // bytes of an output row, a multiple of kLanes
   const auto transpose =
       std::array{transpose_pixels<1>, transpose_pixels<2>, transpose_pixels<3>, transpose_pixels<4>}.at(C - 1);
-  // The horizontal pass transposes strips of rows, so that it can filter them at once as well.
+  // Horizontal pass. filter_rows() only filters vertically, so strips of kLanes rows are transposed before and after.
   std::vector<uint8_t> strip(columns * kLanes * C), narrow_strip(width * kLanes * C), narrow(rows * padded);
   for (int64_t row = 0; row < rows; row += kLanes) {
     const int64_t count = std::min(kLanes, rows - row);
@@ -317,6 +330,7 @@ Image resize_box(const Image& image, const ImageBox& box, int64_t height, int64_
     filter_rows(strip.data(), kLanes * C, horizontal, narrow_strip.data());
     transpose(narrow_strip.data(), kLanes * C, width, count, &narrow[row * padded], padded);
   }
+  // Vertical pass. The padding at the end of each row is removed afterward.
   Image result{height, width, C, std::vector<uint8_t>(height * padded)};
   filter_rows(narrow.data(), padded, vertical, result.pixels.data());
   for (int64_t row = 1; row < height; ++row)
@@ -327,28 +341,31 @@ Image resize_box(const Image& image, const ImageBox& box, int64_t height, int64_
 
 Image resize(const Image& image, int64_t height, int64_t width, std::optional<Resize> mode) {
   if (!mode && height == width) return center_crop_resize(image, height);
-  const auto real = [](int64_t pixels) { return static_cast<double>(pixels); };
-  const double from_height = real(image.height), from_width = real(image.width);
-  const double ratio = real(width) / real(height), from_ratio = from_width / from_height;
+  const auto to_double = [](int64_t pixels) { return static_cast<double>(pixels); };
+  const double from_height = to_double(image.height), from_width = to_double(image.width);
+  const double ratio = to_double(width) / to_double(height), from_ratio = from_width / from_height;
   if (mode == Resize::kStretch || ratio == from_ratio)
     return resize_center(image, from_height, from_width, height, width);
   const bool wider = from_ratio > ratio;
-  if (mode != Resize::kPad)
-    return resize_center(image, wider ? from_height : from_width / ratio, wider ? ratio * from_height : from_width,
-                         height, width);
+  if (mode != Resize::kPad) {  // Crop the largest centered box that has the target's aspect ratio.
+    const double box_height = wider ? from_height : from_width / ratio;
+    const double box_width = wider ? ratio * from_height : from_width;
+    return resize_center(image, box_height, box_width, height, width);
+  }
+  // Fit the whole image into the target, and pad the rest.
   const auto rounded = [](double pixels) { return std::max<int64_t>(1, std::lrint(pixels)); };
-  return pad_to(
-      resize_center(image, from_height, from_width, wider ? rounded(from_height / from_width * real(width)) : height,
-                    wider ? width : rounded(from_ratio * real(height))),
-      height, width);
+  const int64_t fitted_height = wider ? rounded(from_height / from_width * to_double(width)) : height;
+  const int64_t fitted_width = wider ? width : rounded(from_ratio * to_double(height));
+  return pad_to(resize_center(image, from_height, from_width, fitted_height, fitted_width), height, width);
 }
 
 Image resize_with_alpha(Image image, int64_t height, int64_t width, std::optional<Resize> mode) {
-  const auto for_each_color = [](Image& of, auto change) {
-    for (auto pixel = of.pixels.begin(); pixel != of.pixels.end(); pixel += of.channels)
-      for (uint8_t& color : std::span(pixel, of.channels - 1))
-        color = static_cast<uint8_t>(change(color, pixel[of.channels - 1]));
+  const auto for_each_color = [](Image& target, auto change) {
+    for (auto pixel = target.pixels.begin(); pixel != target.pixels.end(); pixel += target.channels)
+      for (uint8_t& color : std::span(pixel, target.channels - 1))
+        color = static_cast<uint8_t>(change(color, pixel[target.channels - 1]));
   };
+  // Premultiply the colors by alpha, resize, and divide by the resized alpha.
   for_each_color(image, [](int color, int alpha) { return (color * alpha + 127) / 255; });
   image = resize(image, height, width, mode);
   for_each_color(image, [](int color, int alpha) { return alpha == 0 ? color : std::min(255, 255 * color / alpha); });

@@ -63,8 +63,9 @@ struct ImageBox {
 /// Resizes a `box` of an image to `height` x `width` pixels, like PIL.Image.resize() with BICUBIC.
 Image resize_box(const Image& image, const ImageBox& box, int64_t height, int64_t width);
 
-/// Resizes an image to `height` x `width` pixels. The result equals that of Pillow's bicubic filter for each channel.
-/// Without a `mode` it crops, and for a square it calls center_crop_resize(), on which datasets' checksums depend.
+/// Resizes an image to `height` x `width` pixels with Pillow's bicubic filter. `mode` says whether a different aspect
+/// ratio is cropped (the default), padded or stretched. Without a `mode`, a square target uses center_crop_resize()
+/// instead, because the checksums of datasets depend on that filter.
 Image resize(const Image& image, int64_t height, int64_t width, std::optional<Resize> mode);
 
 /// Works like resize(), but weights the colors by the last channel, as Pillow does with alpha, so that those of

@@ -9,6 +9,7 @@
 namespace agon {
 namespace {
 
+/// Gives each worker an independent random subset of options.fraction of the samples.
 Partition partition_diet(const PartitionTask& task) {
   const double fraction = task.options.fraction;
   if (!(fraction > 0 && fraction <= 1))

@@ -7,6 +7,7 @@
 namespace agon {
 namespace {
 
+/// Divides each class among the workers in proportions drawn from Dir(alpha).
 Partition partition_dirichlet(const PartitionTask& task) {
   const auto members = shuffled_by_class(task);
   return retry_until_large_enough(task, [&](HostRandom& random) {

@@ -7,6 +7,7 @@
 namespace agon {
 namespace {
 
+/// Gives worker n the class n mod C. Workers that have the same class divide its samples evenly.
 Partition partition_one_class(const PartitionTask& task) {
   std::vector<std::vector<int32_t>> members = shuffled_by_class(task);
   std::erase(members, std::vector<int32_t>());
@@ -19,8 +20,9 @@ Partition partition_one_class(const PartitionTask& task) {
   Partition result;
   for (size_t c = 0; c < members.size(); ++c) {
     std::vector<double> fractions(task.workers, 0.0);
-    const int64_t mine = (task.workers - 1 - static_cast<int64_t>(c)) / classes + 1;
-    for (size_t n = c; n < fractions.size(); n += members.size()) fractions[n] = 1.0 / static_cast<double>(mine);
+    const int64_t workers_of_class = (task.workers - 1 - static_cast<int64_t>(c)) / classes + 1;
+    for (size_t n = c; n < fractions.size(); n += members.size())
+      fractions[n] = 1.0 / static_cast<double>(workers_of_class);
     assign_parts(result, members[c], apportioned(std::ssize(members[c]), fractions, c));
   }
   return result;

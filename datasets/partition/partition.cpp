@@ -98,14 +98,14 @@ std::vector<std::vector<int32_t>> shuffled_by_class(const PartitionTask& task) {
 
 std::vector<int64_t> apportioned(int64_t total, const std::vector<double>& fractions, size_t first) {
   std::vector<int64_t> parts(fractions.size());
-  double wanted = 0;
-  int64_t given = 0;
+  double cumulative_share = 0;
+  int64_t assigned = 0;
   for (size_t i = 0; i < fractions.size(); ++i) {
     const size_t worker = (first + i) % fractions.size();
-    wanted += fractions[worker] * static_cast<double>(total);
-    const bool last = i + 1 == fractions.size();
-    parts[worker] = last ? total - given : std::min<int64_t>(total, std::llround(wanted)) - given;
-    given += parts[worker];
+    cumulative_share += fractions[worker] * static_cast<double>(total);
+    const bool is_last = i + 1 == fractions.size();
+    parts[worker] = is_last ? total - assigned : std::min<int64_t>(total, std::llround(cumulative_share)) - assigned;
+    assigned += parts[worker];
   }
   return parts;
 }
@@ -125,9 +125,12 @@ namespace {
 /// Gamma(shape + 1) U^(1 / shape), which can underflow a double; hence the logarithm.
 double log_gamma_draw(HostRandom& random, double shape) {
   if (shape < 1) return log_gamma_draw(random, shape + 1) + std::log(1 - random.uniform()) / shape;
-  const double d = shape - 1.0 / 3, c = 1 / std::sqrt(9 * d);
+  const double d = shape - 1.0 / 3;
+  const double c = 1 / std::sqrt(9 * d);
   for (;;) {
-    const double x = random.normal(), t = 1 + c * x, v = t * t * t;
+    const double x = random.normal();
+    const double t = 1 + c * x;
+    const double v = t * t * t;
     if (v > 0 && std::log(1 - random.uniform()) < 0.5 * x * x + d * (1 - v + std::log(v))) return std::log(d * v);
   }
 }
@@ -135,6 +138,7 @@ double log_gamma_draw(HostRandom& random, double shape) {
 }  // namespace
 
 std::vector<double> sample_dirichlet(HostRandom& random, double alpha, int64_t count) {
+  // Normalize independent Gamma(alpha) samples. They are drawn as logarithms, so this is a softmax.
   std::vector<double> fractions(count);
   for (double& fraction : fractions) fraction = log_gamma_draw(random, alpha);
   const double largest = *std::max_element(fractions.begin(), fractions.end());

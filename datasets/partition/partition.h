@@ -14,7 +14,7 @@ struct PartitionOptions {
   int64_t smallest_shard = 10;    ///< "dirichlet", "quantity": minimum samples per worker
   int64_t shards_per_worker = 2;  ///< "shards": pieces of the sorted data per worker
   double fraction = 1;            ///< "diet": fraction of the data that each worker draws
-  uint64_t seed = 0;              ///< of the random split
+  uint64_t seed = 0;              ///< seed of the random split
 };
 
 /// Holds each worker's samples as indices into the dataset. Shards are disjoint, except with "diet".

@@ -33,7 +33,7 @@ void check_partition(const Dataset& data, const Partition& partition,
   }
 }
 
-/// Uploads some `rows` of `values` [N, count], which may be empty.
+/// Uploads the given `rows` of the matrix `values` [samples, count]. Returns an empty buffer if `values` is empty.
 template <class T>
 Buffer<T> upload_rows(const std::shared_ptr<Device>& device, const std::vector<T>& values, int64_t count,
                       const std::vector<int32_t>& rows) {
@@ -62,6 +62,7 @@ Shards::Shards(std::shared_ptr<Device> device, const Dataset& data, const Partit
       sizes_(sizes_of(class_counts)),
       class_counts_(std::move(class_counts)) {
   check_partition(data, partition, class_counts_);
+  // A device that reads host memory uses the whole dataset in place. Any other gets only the samples of local shards.
   std::vector<bool> is_kept(data.count(), device_->reads_host_memory());
   for (const std::vector<int32_t>& shard : partition.shards)
     for (const int32_t index : shard) is_kept[index] = true;
@@ -77,8 +78,10 @@ Shards::Shards(std::shared_ptr<Device> device, const Dataset& data, const Partit
 
 Shards Shards::of_class(int64_t label) const {
   std::vector<std::vector<int64_t>> counts;
-  for (const std::vector<int64_t>& of_worker : class_counts_)
-    counts.emplace_back(of_worker.size())[label] = of_worker[label];
+  for (const std::vector<int64_t>& worker_counts : class_counts_) {
+    counts.emplace_back(worker_counts.size());  // all zero
+    counts.back()[label] = worker_counts[label];
+  }
   Shards part(device_, sample_, std::move(counts));
   part.condition_ = condition_;
   part.samples_ = samples_;
@@ -102,9 +105,11 @@ Shards Shards::of_class(int64_t label) const {
 }
 
 Shards::Resident Shards::resident(const Dataset& data, int64_t first_channel, int64_t channels) const {
-  const int64_t pixels = data.height() * data.width(), size = channels * pixels;
+  const int64_t pixels = data.height() * data.width();
+  const int64_t size = channels * pixels;
   Resident result{.shape = {sample_.height, sample_.width, channels}};
-  const auto place = [&]<class T>(const T* values) -> const T* {
+  // Hands `values` to the device, after copying out the wanted samples and channels if these are not all.
+  const auto to_device = [&]<class T>(const T* values) -> const T* {
     if (!values) return nullptr;
     std::shared_ptr<const void> samples(std::make_shared<Dataset>(data), values);
     if (channels != data.channels() || std::ssize(kept_) < data.count()) {
@@ -117,8 +122,8 @@ Shards::Resident Shards::resident(const Dataset& data, int64_t first_channel, in
     result.storage = device_->map_dataset(samples, std::ssize(kept_), size * sizeof(T));
     return static_cast<const T*>(result.storage.get());
   };
-  result.images = place(data.images());
-  result.points = place(data.floats());
+  result.images = to_device(data.images());
+  result.points = to_device(data.floats());
   return result;
 }
 
@@ -182,7 +187,8 @@ void Shards::cache_features(const std::shared_ptr<const Network>& backbone, int6
   const int64_t count = std::ssize(cached_);
   log_info("computing the frozen features of {} samples", count);
 
-  std::vector<int64_t> offsets(count + 1);  // of shards with one sample each
+  // To load the samples in order, treat each one as a shard of its own.
+  std::vector<int64_t> offsets(count + 1);
   std::iota(offsets.begin(), offsets.end(), 0);
   Buffer<int64_t> begin(device_, count + 1);
   begin.set(offsets);
@@ -202,6 +208,7 @@ void Shards::cache_features(const std::shared_ptr<const Network>& backbone, int6
     for (size_t i = 0; i < feature_shapes_.size(); ++i) {
       const int64_t size = feature_shapes_[i].size();
       if (first == 0) features_.emplace_back(device_, count * size);
+      // Copy the outputs into the cache.
       device_->run(ops::Axpby{
           op.replicas, size, extractor.output(i).block(), {features_[i].data() + first * size, size}, /*a=*/0.f});
     }
@@ -281,15 +288,17 @@ void Shards::gather(const Resident& from, const RandomKey& key, uint32_t draws, 
 }
 
 double Shards::divergence(int64_t worker, const std::vector<int64_t>& workers) const {
-  const std::vector<int64_t>& own = class_counts()[worker];
-  std::vector<double> all(own.size());
+  const std::vector<int64_t>& worker_counts = class_counts()[worker];
+  std::vector<double> pooled_counts(worker_counts.size());
   for (const int64_t other : workers)
-    for (size_t y = 0; y < all.size(); ++y) all[y] += static_cast<double>(class_counts()[other][y]);
-  const double m = std::accumulate(own.begin(), own.end(), 0.0), total = std::accumulate(all.begin(), all.end(), 0.0);
+    for (size_t y = 0; y < pooled_counts.size(); ++y) pooled_counts[y] += static_cast<double>(class_counts()[other][y]);
+  const double worker_total = std::accumulate(worker_counts.begin(), worker_counts.end(), 0.0);
+  const double pooled_total = std::accumulate(pooled_counts.begin(), pooled_counts.end(), 0.0);
   double sum = 0;
-  for (size_t y = 0; y < all.size(); ++y)
-    if (const auto count = static_cast<double>(own[y]); count > 0)
-      sum += count / total * std::log(count / m * total / all[y]);
+  for (size_t y = 0; y < pooled_counts.size(); ++y) {
+    const auto count = static_cast<double>(worker_counts[y]);
+    if (count > 0) sum += count / pooled_total * std::log(count / worker_total * pooled_total / pooled_counts[y]);
+  }
   return sum;
 }
 

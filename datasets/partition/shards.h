@@ -32,17 +32,18 @@ class Shards {
         class_counts_(std::move(class_counts)),
         samples_{sample} {}
 
-  /// Returns the shards with only the samples of class `label`. They share the images with these.
+  /// Returns shards that contain only the samples of class `label`. The images are shared, not copied.
   Shards of_class(int64_t label) const;
 
-  /// Samples each worker's next batch into `to` [N, b, H, W, C], without replacement within an epoch. The position is a
-  /// function of the key's iteration and draw, with `draws` batches per iteration.
+  /// Draws each worker's next batch into `to` [workers, batch, H, W, C], without replacement within an epoch. The
+  /// position in the epoch follows from the iteration and the draw number in `key`, given `draws` batches per
+  /// iteration.
   void sample(const RandomKey& key, uint32_t draws, const Batch& to) const;
   /// Sorts every shard by class, so that the labels that sample() draws follow from class_counts() alone, and makes
   /// each sample of class y occur repeats[y] times in an epoch. Does not change size() or class_counts().
   void sort_by_class(const std::vector<int64_t>& repeats);
-  /// Computes and keeps the outputs of the frozen `backbone` for all local shards, `batch` samples at a time. Each
-  /// sample is a replica of its own, so that its features do not depend on the others.
+  /// Computes and caches the outputs of the frozen `backbone` for all local samples, `batch` samples at a time. Each
+  /// sample is run as a batch of one, so that its features do not depend on the other samples.
   void cache_features(const std::shared_ptr<const Network>& backbone, int64_t batch, Precision precision);
   /// Returns the shapes of the cached features; none before cache_features().
   const std::vector<Shape>& feature_shapes() const { return feature_shapes_; }
@@ -50,19 +51,21 @@ class Shards {
   void sample_features(const RandomKey& key, uint32_t draws, const std::vector<Tensor>& to) const;
   /// Makes the last `channels` channels of each sample its Batch::condition. Copies the data.
   void split_off_conditions(int64_t channels);
-  /// Keeps the last `channels` channels of each sample for sample_masks() alone. Copies the data.
+  /// Moves the last `channels` channels of each sample to its mask, which only sample_masks() returns. Copies the data.
   void split_off_masks(int64_t channels) { split_off(channels, masks_); }
   /// Keeps the samples of `masks` for sample_masks(); it must have as many as the data.
   void set_masks(const Dataset& masks) { masks_ = resident(masks, 0, masks.channels()); }
   /// Overwrites `to` [N, b, H, W, channels] with the masks of the batch that sample() draws with these arguments.
   void sample_masks(const RandomKey& key, uint32_t draws, const Tensor& to) const;
-  /// Keeps Dataset::conditions(), which have this `shape`, for sample_pairs(). A process without samples has none.
+  /// Uploads the paired images, Dataset::conditions(), for sample_pairs(). Their `shape` is passed in, because a
+  /// process without samples cannot read it from its data.
   void keep_pairs(const Shape& shape);
   /// Returns the shape that keep_pairs() was given, if it was called.
   std::optional<Shape> pair_shape() const { return pair_shape_; }
   /// Overwrites `to` [N, b, H', W', C'] with the conditions of the batch that sample() draws with these arguments.
   void sample_pairs(const RandomKey& key, uint32_t draws, const Tensor& to) const;
-  /// Makes `values` [samples, count] each sample's Batch::condition. They are empty if this process has no samples.
+  /// Sets each sample's Batch::condition to its row of `values` [samples, count]. `values` is empty in a process
+  /// without samples.
   void set_conditions(int64_t count, const std::vector<float>& values);
 
   /// Returns the number of samples m_n of a worker.
@@ -88,11 +91,13 @@ class Shards {
     const float* points = nullptr;
     std::shared_ptr<const void> storage = {};  // owns one of the two
   };
+  /// Makes `channels` channels of the local samples of `data`, from `first_channel` on, readable by the device.
   Resident resident(const Dataset& data, int64_t first_channel, int64_t channels) const;
   void split_off(int64_t channels, Resident& to);
+  /// Uploads the concatenated shards to indices_, and the offset of each shard to begin_.
   void upload_indices(const Partition& partition);
   void upload_feature_indices();
-  /// Returns the operation that reads `to` from `from`, without a key.
+  /// Returns the operation that loads a batch of `from` into `to`. The caller sets its random key.
   ops::LoadBatch load(const Resident& from, const Batch& to) const;
   void gather(const Resident& from, const RandomKey& key, uint32_t draws, const Batch& to) const;
 
@@ -103,7 +108,8 @@ class Shards {
   std::vector<Shape> feature_shapes_;
   std::vector<int64_t> sizes_;
   std::vector<std::vector<int64_t>> class_counts_;  // [workers][classes]
-  std::vector<int32_t> kept_;  // the samples of data_ that the device has, ascending; indices_ index these
+  // Sorted indices of the samples of data_ that are on the device. indices_ holds positions in this list.
+  std::vector<int32_t> kept_;
   Resident samples_, conditions_, masks_, pairs_;
   Buffer<int32_t> labels_, indices_;
   Buffer<int64_t> begin_;

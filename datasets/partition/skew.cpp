@@ -8,6 +8,7 @@
 namespace agon {
 namespace {
 
+/// Gives worker c mod N a share of class c that grows with options.skew. The last class is divided evenly.
 Partition partition_skew(const PartitionTask& task) {
   const double skew = task.options.skew / 100;
   if (!(skew >= 0 && skew <= 1))

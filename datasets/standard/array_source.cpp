@@ -97,21 +97,22 @@ ArrayName::ArrayName(const std::string& name) {
     role = kAttributeNames;
     return;
   }
+  // Split the name into lowercase words, at punctuation and at the capitals of camelCase.
   std::vector<std::string> words(1);
   for (size_t i = 0; i < name.size(); ++i) {
     const auto c = static_cast<unsigned char>(name[i]);
-    if (!std::isalnum(c) || (i > 0 && std::isupper(c) && std::islower(static_cast<unsigned char>(name[i - 1]))))
-      words.emplace_back();
+    const bool is_camel_hump = i > 0 && std::isupper(c) && std::islower(static_cast<unsigned char>(name[i - 1]));
+    if (!std::isalnum(c) || is_camel_hump) words.emplace_back();
     if (std::isalnum(c)) words.back() += static_cast<char>(std::tolower(c));
   }
-  for (const std::string& one : words) {
-    if (kSplits.contains(one)) {
-      split = kSplits.at(one);
-    } else if (kRoles.contains(one)) {  // the last one counts, as in "data/labels"
-      rest += std::exchange(word, one);
-      role = kRoles.at(one);
+  for (const std::string& token : words) {
+    if (kSplits.contains(token)) {
+      split = kSplits.at(token);
+    } else if (kRoles.contains(token)) {  // the last one counts, as in "data/labels"
+      rest += std::exchange(word, token);
+      role = kRoles.at(token);
     } else {
-      rest += one;
+      rest += token;
     }
   }
 }

@@ -17,8 +17,8 @@ struct ArrayName {
   enum Role { kUnknown, kSamples, kLabels, kClassNames, kMasks, kAttributes, kAttributeNames, kGroups };
   Split split = kNone;
   Role role = kUnknown;
-  std::string word;  ///< the word that gave the role
-  std::string rest;  ///< all other words
+  std::string word;  ///< the word of the name that determines `role`, such as "labels"
+  std::string rest;  ///< the words that name neither the split nor the role, concatenated
 
   explicit ArrayName(const std::string& name);
 };

@@ -24,17 +24,21 @@ inline std::string cell_value(const std::string& cell) {
 /// Returns the number in a cell_value(): 1 for yes, 0 for no, and NaN for other text.
 inline double cell_number(const std::string& value) {
   const std::string word = ascii_lower(value);
-  return word == "true" || word == "yes" ? 1 : word == "false" || word == "no" ? 0 : parse_double(value);
+  if (word == "true" || word == "yes") return 1;
+  if (word == "false" || word == "no") return 0;
+  return parse_double(value);
 }
 
-/// Returns true if a cell says yes, also by a tick.
+/// Returns true if a cell means yes: "x", a check mark, "true", "yes" or 1.
 inline bool is_ticked(const std::string& cell) {
   return cell == "x" || cell == "X" || cell == "\u2713" || cell_number(cell) == 1;
 }
 
-/// Appends a column "label" with the name of the one of `columns` that says yes in each row; it is empty if they are
-/// all blank. Without `columns`, takes all but `key` that hold only yes, no and blanks. Returns a note, or nothing if
-/// the columns are not one-hot; the table is then unchanged.
+/// Converts one-hot `columns` to a new last column "label", which holds the name of each row's ticked column, or
+/// nothing if the row is blank. If `columns` is empty, uses every column except `key` that holds only yes, no and
+/// blanks.
+///
+/// Returns a note for the user. Returns nullopt and leaves the table unchanged if the columns are not one-hot.
 inline std::optional<std::string> merge_one_hot_columns(Table& table, size_t key, std::vector<size_t> columns = {}) {
   const auto holds_flags = [&](size_t column) {
     const auto is_blank = [&](const auto& row) { return cell_value(row[column]).empty(); };
@@ -43,33 +47,42 @@ inline std::optional<std::string> merge_one_hot_columns(Table& table, size_t key
     });
   };
   if (!std::ranges::all_of(columns, holds_flags)) return std::nullopt;
-  for (size_t column = 0, count = columns.empty() ? table.columns.size() : 0; column < count; ++column)
-    if (column != key && !table.columns[column].empty() && holds_flags(column)) columns.push_back(column);
-  std::vector<std::string> labels, names;
+  if (columns.empty())
+    for (size_t column = 0; column < table.columns.size(); ++column)
+      if (column != key && !table.columns[column].empty() && holds_flags(column)) columns.push_back(column);
+  std::vector<std::string> labels;
   std::set<size_t> used;
   for (const std::vector<std::string>& row : table.rows) {
-    int64_t ticks = 0, filled = 0;
+    int64_t ticks = 0;
+    int64_t filled = 0;
     std::string& label = labels.emplace_back();
     for (const size_t column : columns) {
       if (cell_value(row[column]).empty()) continue;
-      ++filled, used.insert(column);
-      if (is_ticked(row[column])) ++ticks, label = table.columns[column];
+      ++filled;
+      used.insert(column);
+      if (is_ticked(row[column])) {
+        ++ticks;
+        label = table.columns[column];
+      }
     }
-    if (ticks != (filled > 0)) return std::nullopt;
+    const int64_t expected_ticks = filled > 0 ? 1 : 0;
+    if (ticks != expected_ticks) return std::nullopt;
   }
   if (used.size() < 2) return std::nullopt;
+  std::vector<std::string> names;
   for (const size_t column : used) names.push_back(table.columns[column]);
   table.columns.push_back("label");
   for (size_t i = 0; i < labels.size(); ++i) table.rows[i].push_back(std::move(labels[i]));
   return fmt::format("The labels are from the one-hot columns {:.200}", format_list(names));
 }
 
-/// Reads one column of a table as attributes: a number or a yes or no as one, and a vector or a list of names as
-/// several.
+/// Converts the cells of one table column to numeric attributes. A column of numbers, or of yes and no, gives one
+/// attribute. A column of vectors gives one attribute per element, and a column of names one per distinct name.
 class AttributeColumn {
  public:
   using Values = std::map<std::string, float>;
 
+  /// Infers the type of `column` from all of its cells.
   AttributeColumn(const Table& table, size_t column) : column_(column), name_(normalized_name(table.columns[column])) {
     std::set<size_t> lengths;
     std::set<std::string> numbers, words;
@@ -99,7 +112,7 @@ class AttributeColumn {
     if (is_list_ || numbers.size() < std::max(kMinNumbers, words.size())) stray_.clear();
   }
 
-  /// Returns true if the column cannot be one class for each image.
+  /// Returns true if the column cannot serve as class labels, because it holds lists, decimals or ages.
   bool is_no_class() const {
     return is_list_ || (is_numeric_ && has_decimals_) || ((is_numeric_ || !stray_.empty()) && name_key(name_) == "age");
   }
@@ -121,15 +134,20 @@ class AttributeColumn {
       return !cell.empty() || row[column_].empty();
     }
     const std::vector<std::string> items = items_in(cell);
-    for (size_t i = 0; i < items.size(); ++i)
-      if (is_numeric_)
+    for (size_t i = 0; i < items.size(); ++i) {
+      if (is_numeric_) {
         values[is_list_ ? fmt::format("{}_{}", name_, i) : name_] =
             are_signs_ ? cell_number(items[i]) > 0 : static_cast<float>(cell_number(items[i]));
-      else if (const std::string key = name_key(items[i]); !is_list_)
+        continue;
+      }
+      const std::string key = name_key(items[i]);
+      if (!is_list_)  // one-hot encoding of a category
         values[name_ + "=" + items[i]] = 1;
-      else if (!key.empty() && key != "none" && key != name_key("no finding"))
+      else if (!key.empty() && key != "none" && key != name_key("no finding"))  // multi-hot encoding of a list
         values[items[i]] = 1;
-    return !cell.empty() || (is_list_ && !is_numeric_ && row[column_].empty());
+    }
+    const bool is_empty_list_of_names = is_list_ && !is_numeric_ && row[column_].empty();
+    return !cell.empty() || is_empty_list_of_names;
   }
 
  private:
@@ -143,7 +161,11 @@ class AttributeColumn {
   size_t column_;
   std::string name_;
   std::string stray_;  // the first cell that is no number, in a column of numbers
-  bool is_list_ = false, is_numeric_ = true, has_decimals_ = false, are_signs_ = true, blanks_mean_no_ = false;
+  bool is_list_ = false;
+  bool is_numeric_ = true;
+  bool has_decimals_ = false;
+  bool are_signs_ = true;  // All values are -1 or 1, and are read as 0 or 1.
+  bool blanks_mean_no_ = false;
 };
 
 }  // namespace agon

@@ -18,7 +18,9 @@ namespace fs = std::filesystem;
 
 constexpr int64_t kDefaultSize = 128;  // MD-GAN's CelebA experiment
 
-/// Returns one attribute by file name without extension, since some copies of the dataset use PNG.
+/// Reads the value (0 or 1) of `attribute` for each image from the list at `path`. The keys are file names without
+/// extension, since some copies of the dataset use PNG.
+///
 /// The official list has a count, the column names, and then rows like "000001.jpg -1 1 ...". A common CSV copy has no
 /// count and usually names the image column.
 std::map<std::string, int32_t> read_attribute(const std::string& path, const std::string& attribute) {
@@ -26,22 +28,23 @@ std::map<std::string, int32_t> read_attribute(const std::string& path, const std
   std::string line;
   std::getline(lines, line);
   if (line.find_first_not_of("0123456789 \r") == std::string::npos) std::getline(lines, line);
-  const bool commas = line.find(',') != std::string::npos;
+  const bool is_csv = line.find(',') != std::string::npos;
   const auto fields_of = [&](std::string text) {
     std::vector<std::string> fields;
     std::istringstream parts(std::move(text));
-    for (std::string field; commas ? bool(std::getline(parts, field, ',')) : bool(parts >> field);)
+    for (std::string field; is_csv ? bool(std::getline(parts, field, ',')) : bool(parts >> field);)
       fields.push_back(trimmed(field));
     return fields;
   };
 
   std::vector<std::string> names = fields_of(line);
-  const auto rows = lines.tellg();
+  const auto first_row_position = lines.tellg();
   std::getline(lines, line);
-  const bool names_images =
-      commas ? names.size() + 1 != fields_of(line).size() : !names.empty() && names[0] == "image_id";
-  if (names_images) names.erase(names.begin());
-  lines.clear(), lines.seekg(rows);
+  const bool header_has_image_column =
+      is_csv ? names.size() + 1 != fields_of(line).size() : !names.empty() && names[0] == "image_id";
+  if (header_has_image_column) names.erase(names.begin());
+  lines.clear();
+  lines.seekg(first_row_position);
   const auto found = std::find(names.begin(), names.end(), attribute);
   if (found == names.end())
     fail(ErrorCode::kData, "there is no attribute \"{}\" in {}; did you mean \"{}\"?", attribute, path,
@@ -77,6 +80,7 @@ std::string attribute_list(const fs::path& path) {
   return {};
 }
 
+/// Reads CelebA's images. If options.labels names an attribute, such as "Smiling", that attribute gives two classes.
 RawSource read_celeba(const fs::path& path, const ReadOptions& options) {
   const fs::path folder = image_folder(path);
   if (!fs::is_directory(folder))

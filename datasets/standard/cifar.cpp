@@ -27,8 +27,9 @@ constexpr int64_t kImageBytes = 3 * kCifarSide * kCifarSide;
 struct Flavor {
   std::string kind, folder, python_folder, archive;
   std::string train, test;       ///< the batches; a digit follows a name that ends in "_"
-  std::string class_names_file;  ///< of the binary version
-  std::string meta, label;       ///< the Python version's file of class names, and its key without "s" or "_names"
+  std::string class_names_file;  ///< file with the class names in the binary version
+  std::string meta;              ///< file with the class names in the Python version
+  std::string label;             ///< stem of the Python version's keys: "label" stands for "labels" and "label_names"
   CifarLayout layout;
 
   bool is_train(const std::string& file) const {
@@ -106,8 +107,9 @@ bool begins_like_cifar(const fs::path& path, const Flavor& flavor) {
   archive_read_support_format_tar(tar.get());
   archive_read_support_filter_gzip(tar.get());
   if (archive_read_open_filename(tar.get(), path.c_str(), 1 << 16) != ARCHIVE_OK) return false;
+  constexpr int kMembersToInspect = 8;
   archive_entry* entry = nullptr;
-  for (int i = 0; i < 8 && archive_read_next_header(tar.get(), &entry) == ARCHIVE_OK; ++i) {
+  for (int i = 0; i < kMembersToInspect && archive_read_next_header(tar.get(), &entry) == ARCHIVE_OK; ++i) {
     const fs::path member = archive_entry_pathname(entry) ? archive_entry_pathname(entry) : "";
     const fs::path folder = member.parent_path().filename();
     if (archive_entry_filetype(entry) == AE_IFREG &&
@@ -126,7 +128,7 @@ fs::path locate(const fs::path& path, const Flavor& flavor) {
   for (const auto& entry : fs::directory_iterator(path)) {
     const std::string name = entry.path().filename();
     if (flavor.is_train(name) && entry.is_regular_file()) return path;
-    const bool is_python = name.find("-python") != std::string::npos;
+    const bool is_python = name.find("-python") != std::string::npos;  // The binary version is preferred.
     if (name.starts_with(flavor.archive + "-") && has_tar_suffix(name) && (archive.empty() || !is_python))
       archive = entry.path();
   }
@@ -147,6 +149,7 @@ const NamedArray& pickled(const std::vector<NamedArray>& arrays, const std::stri
   return *found;
 }
 
+/// Splits text into its non-empty lines.
 std::vector<std::string> lines(std::span<const std::byte> bytes) {
   std::vector<std::string> result(1);
   for (std::byte b : bytes) {
@@ -161,6 +164,7 @@ std::vector<std::string> lines(std::span<const std::byte> bytes) {
   return result;
 }
 
+/// Reads the class names from the dataset's metadata file. Returns "0", "1", ... if that file is missing.
 std::vector<std::string> class_names(const Parts& parts, const Flavor& flavor) {
   for (const Part& part : parts.files) {
     if (part.name != flavor.class_names_file && part.name != flavor.meta) continue;
@@ -195,9 +199,11 @@ struct CifarImages {
     }
   }
 
+  /// Appends the images and labels of one batch file of the Python version.
   void add_pickle(const Part& part, const Flavor& flavor) {
     const std::vector<NamedArray> arrays = parse_pickle({part.bytes}, part.path);
-    const NamedArray &data = pickled(arrays, "data", part), &classes = pickled(arrays, flavor.label + "s", part);
+    const NamedArray& data = pickled(arrays, "data", part);
+    const NamedArray& classes = pickled(arrays, flavor.label + "s", part);
     if (data.type.name() != "uint8" || data.fortran_order || !classes.type.is_number() ||
         data.shape != std::vector{classes.size(), kImageBytes})
       fail(ErrorCode::kData, "expected uint8 images [N, {}] in C order and N labels, found {} and {} in {}",
@@ -220,28 +226,34 @@ std::optional<RawSplit> join(const std::shared_ptr<const Parts>& parts, const Fl
                              bool test) {
   const auto is_batch = [&](const Part& part) { return test ? flavor.is_test(part.name) : flavor.is_train(part.name); };
   const auto is_binary = [&](const Part& part) { return is_batch(part) && part.name.ends_with(".bin"); };
-  const bool binary = std::ranges::any_of(parts->files, is_binary);
-  const auto all = std::make_shared<CifarImages>();
+  const bool has_binary_version = std::ranges::any_of(parts->files, is_binary);
+  const auto batches = std::make_shared<CifarImages>();
   for (const Part& part : parts->files) {
-    if (is_binary(part)) all->add_records(part, flavor.layout);
-    if (is_batch(part) && !binary) all->add_pickle(part, flavor);
+    if (is_binary(part)) batches->add_records(part, flavor.layout);
+    if (is_batch(part) && !has_binary_version) batches->add_pickle(part, flavor);
   }
-  if (all->images.empty()) return std::nullopt;
-  return RawSplit{
-      .name = name,
-      .count = std::ssize(all->images),
-      .channels = 3,
-      .height = kCifarSide,
-      .width = kCifarSide,
-      .labels = all->labels,
-      .class_names = class_names(*parts, flavor),
-      .image = [parts, all](int64_t index, uint8_t* pixels) { std::memcpy(pixels, all->images[index], kImageBytes); }};
+  if (batches->images.empty()) return std::nullopt;
+  return RawSplit{.name = name,
+                  .count = std::ssize(batches->images),
+                  .channels = 3,
+                  .height = kCifarSide,
+                  .width = kCifarSide,
+                  .labels = batches->labels,
+                  .class_names = class_names(*parts, flavor),
+                  .image = [parts, batches](int64_t index, uint8_t* pixels) {
+                    std::memcpy(pixels, batches->images[index], kImageBytes);
+                  }};
 }
 
 RawSource read_cifar(const fs::path& path, const Flavor& flavor) {
   const fs::path found = locate(path, flavor);
   const auto parts = std::make_shared<Parts>();
-  if (!found.empty()) fs::is_directory(found) ? parts->add_folder(found) : parts->add_archive(found);
+  if (!found.empty()) {
+    if (fs::is_directory(found))
+      parts->add_folder(found);
+    else
+      parts->add_archive(found);
+  }
   std::sort(parts->files.begin(), parts->files.end(), [](const Part& a, const Part& b) { return a.name < b.name; });
 
   auto train = join(parts, flavor, found, /*test=*/false);

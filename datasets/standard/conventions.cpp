@@ -32,13 +32,15 @@ const PatternLayout kFolderConventions[] = {
 /// Lists the conventions for images whose folders say nothing but their split.
 const PatternLayout kAnyDepth[] = {{"{split}/**"}, {"**"}};
 
-/// Holds the images below the innermost folder that has all of them, but for a few loose ones.
+/// Describes the innermost folder that contains nearly all images of a dataset.
 struct DatasetRoot {
   std::string folder;  ///< empty, or ends in a slash
   Paths images;
-  Paths loose;  ///< in or above `folder`, beside the folders that hold the others
+  Paths loose;  ///< the few stray images that lie directly in `folder` or above it
 };
 
+/// Descends from the top folder for as long as a single subfolder contains all of the sorted `images`. Up to 5% of the
+/// images (up to 3 in a small dataset) may be left behind as strays.
 DatasetRoot find_root(Paths images) {
   const size_t max_loose = std::max(images.size() / 20, std::min<size_t>(3, images.size() / 8));
   DatasetRoot root{.images = std::move(images)};
@@ -59,9 +61,10 @@ DatasetRoot find_root(Paths images) {
 /// Returns `layout` for files below `folder`.
 PatternLayout below(const std::string& folder, PatternLayout layout) {
   for (std::string* pattern : {&layout.images, &layout.masks}) {
-    std::string all;
-    for (const std::string& one : split_list(*pattern, '|')) all += "|" + escaped_pattern(folder) + one;
-    *pattern = all.erase(0, 1);
+    std::string prefixed;
+    for (const std::string& alternative : split_list(*pattern, '|'))
+      prefixed += "|" + escaped_pattern(folder) + alternative;
+    *pattern = prefixed.erase(0, 1);
   }
   return layout;
 }
@@ -71,7 +74,8 @@ bool has_training_images(const std::vector<IndexRow>& rows) {
   return !std::ranges::all_of(rows, is_held_out, &IndexRow::split);
 }
 
-/// Returns the first of `layouts` that matches all images of `root`, and pairs most of them.
+/// Returns the first of `layouts` whose patterns match all images of `root` and leave some for training. A layout with
+/// masks must also have fewer unpaired files than it has images.
 std::optional<Convention> first_that_explains(std::span<const PatternLayout> layouts, const DatasetRoot& root) {
   for (const PatternLayout& relative : layouts) {
     const PatternLayout layout = below(root.folder, relative);
@@ -96,8 +100,9 @@ uint64_t patient_in(const FileTree& tree, const std::string& path) try {
   return 0;
 }
 
-/// Reads the top folders of DICOM files as classes if each holds several patients, so that it cannot be named after
-/// one, and else as an export without classes. Returns nullopt if the PatientIDs do not tell.
+/// Decides by their PatientIDs whether the top folders of DICOM files are classes. If each folder holds several
+/// patients, the folders are classes. If none does, they are patients or series, and the images get no labels. Returns
+/// nullopt if a sample of the files is inconclusive.
 std::optional<Convention> dicom_convention(const FileTree& tree, const DatasetRoot& root) {
   constexpr size_t kMaxFolders = 16, kFilesPerFolder = 5;
   const PatternLayout with_classes[] = {{"{split}/{class}/**"}, {"{class}/**"}};
@@ -105,19 +110,20 @@ std::optional<Convention> dicom_convention(const FileTree& tree, const DatasetRo
   if (!classes) return first_that_explains(kAnyDepth, root);
   std::map<std::string, Paths> folders;
   for (const IndexRow& row : classes->files.rows) folders[row.label].push_back(row.file);
-  std::set<uint64_t> all;
-  size_t sampled = 0, shared = 0;
-  for (auto folder = folders.begin(); folder != folders.end() && sampled < kMaxFolders; ++folder, ++sampled) {
+  std::set<uint64_t> all_patients;
+  size_t sampled_folders = 0, multi_patient_folders = 0;
+  for (auto folder = folders.begin(); folder != folders.end() && sampled_folders < kMaxFolders;
+       ++folder, ++sampled_folders) {
     const Paths& files = folder->second;
     std::set<uint64_t> patients;
     for (size_t i = 0; i < kFilesPerFolder; ++i)
       patients.insert(patient_in(tree, files[i * (files.size() - 1) / (kFilesPerFolder - 1)]));
     patients.erase(0);
-    shared += patients.size() > 1;
-    all.merge(patients);
+    multi_patient_folders += patients.size() > 1;
+    all_patients.merge(patients);
   }
-  if (all.size() < 2 || (shared > 0 && shared < sampled)) return {};
-  return shared > 0 ? classes : first_that_explains(kAnyDepth, root);
+  if (all_patients.size() < 2 || (multi_patient_folders > 0 && multi_patient_folders < sampled_folders)) return {};
+  return multi_patient_folders > 0 ? classes : first_that_explains(kAnyDepth, root);
 }
 
 /// Returns the folder that holds `folder`. Both end in a slash, unless they are empty.
@@ -125,8 +131,8 @@ std::string folder_above(std::string_view folder) {
   return std::string(parent_of(folder.substr(0, folder.size() - 1)));
 }
 
-/// Returns true if the folder that holds all images is a class, because empty folders beside it, other sites or a flag
-/// have further ones.
+/// Returns true if the single folder that holds all images should be read as a class. That requires a sign that further
+/// classes exist, such as empty sibling folders, other sites or --classes.
 bool is_only_class(const FileTree& tree, const DatasetRoot& root, const ReadOptions& options) {
   const std::string above = folder_above(root.folder);
   const auto is_class = [&](const std::string& path) {
@@ -160,6 +166,7 @@ std::optional<Convention> find_convention(const FileTree& tree, const Paths& ima
   std::optional<Convention> found = first_that_explains(kFolderConventions, root);
   const bool has_classes = found && !found->files.rows.front().label.empty();
   if (is_dicom && (!found || has_classes)) return dicom_convention(tree, root);
+  // The images seem to be a flat folder. If that folder is really a class, match again from its parent.
   if (found && !is_dicom && found->layout.images == escaped_pattern(root.folder) + "*" &&
       is_only_class(tree, root, options)) {
     root.folder = folder_above(root.folder);

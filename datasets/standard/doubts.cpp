@@ -11,54 +11,67 @@ namespace {
 /// Lists the parts of a name that two versions of an image may have in common, in the order in which they are tried.
 enum KeyRule { kWholeStem, kSpanOfDigits, kWithoutLastWord, kFirstNumber, kKeyRules };
 
+/// Returns the part of a file's name that the KeyRule `rule` selects. For "a_1_2_mask.png", the rules give
+/// "a_1_2_mask", "1_2", "a_1_2" and "1".
 std::string_view key_of(std::string_view path, int rule) {
   const std::string_view stem = stem_of(path);
-  const size_t digit = stem.find_first_of(kDigits), word = stem.find_last_of("_-. ");
-  if (rule == kWithoutLastWord) return is_digits(stem.substr(word + 1)) ? stem : stem.substr(0, word);
-  if (rule == kWholeStem || digit == stem.npos) return stem;
-  return stem.substr(0, rule == kFirstNumber ? stem.find_first_not_of(kDigits, digit) : stem.find_last_of(kDigits) + 1)
-      .substr(digit);
+  const size_t first_digit = stem.find_first_of(kDigits);
+  const size_t last_separator = stem.find_last_of("_-. ");
+  if (rule == kWithoutLastWord)
+    return is_digits(stem.substr(last_separator + 1)) ? stem : stem.substr(0, last_separator);
+  if (rule == kWholeStem || first_digit == stem.npos) return stem;
+  const size_t end =
+      rule == kFirstNumber ? stem.find_first_not_of(kDigits, first_digit) : stem.find_last_of(kDigits) + 1;
+  return stem.substr(0, end).substr(first_digit);
 }
 
-/// Returns `file` with a * in place of its key, and of all before it if `twin` begins alike.
+/// Returns the naming pattern of `file`: its path with a * in place of key_of(), such as "masks/*.png". If `twin` has
+/// the same text before its key, the * replaces that text too.
 std::string kind_of(const std::string& file, const std::string& twin, int rule) {
   const auto start_of = [&](const std::string& path) -> size_t { return key_of(path, rule).data() - path.data(); };
   const size_t start = start_of(file);
-  const bool anywhere = start == start_of(twin) && file.compare(0, start, twin, 0, start) == 0;
-  return file.substr(0, anywhere ? 0 : start) + "*" + file.substr(start + key_of(file, rule).size());
+  const bool has_same_prefix = start == start_of(twin) && file.compare(0, start, twin, 0, start) == 0;
+  return file.substr(0, has_same_prefix ? 0 : start) + "*" + file.substr(start + key_of(file, rule).size());
 }
 
 using Rows = std::vector<IndexRow>;
 using Scenes = std::unordered_map<std::string_view, std::vector<const IndexRow*>>;  // by key
 
-/// Returns the files with equal keys in the few pairs of kinds that have the most; none if they are under a twentieth
-/// of all.
+/// Finds candidates for pairs: files that have the same key but different naming patterns, such as a/*.png and b/*.jpg.
+/// Returns two parallel lists of files for each of the most frequent pairs of patterns. Returns nothing if there is at
+/// most one pair per 20 rows.
 std::vector<std::array<Paths, 2>> matching_files(const Rows& rows, const Scenes& scenes, int rule) {
   constexpr size_t kMaxKinds = 12, kMaxPairs = 4;
   std::map<std::pair<std::string, std::string>, std::array<Paths, 2>> pairs;  // by their kinds
   size_t count = 0;
-  for (const IndexRow& row : rows)
-    if (const std::span scene = scenes.at(key_of(row.file, rule)); scene.size() <= kMaxKinds || scene[0] == &row)
-      for (const IndexRow* other : scene.first(std::min(scene.size(), kMaxKinds))) {
-        // In one folder, 1_1.png and 1_2.png are frames or patches.
-        bool is_new = other > &row && other->split == row.split &&
-                      (rule != kFirstNumber || parent_of(row.file) != parent_of(other->file));
-        for (int earlier = 0; earlier < rule && is_new; ++earlier)
-          is_new = key_of(row.file, earlier) != key_of(other->file, earlier);
-        if (!is_new) continue;
-        auto& [a, b] = pairs[{kind_of(row.file, other->file, rule), kind_of(other->file, row.file, rule)}];
-        a.push_back(row.file), b.push_back(other->file), ++count;
-      }
-  std::vector<std::array<Paths, 2>> most;
+  for (const IndexRow& row : rows) {
+    const std::span same_key = scenes.at(key_of(row.file, rule));
+    if (same_key.size() > kMaxKinds && same_key[0] != &row) continue;  // Avoid quadratic time.
+    for (const IndexRow* other : same_key.first(std::min(same_key.size(), kMaxKinds))) {
+      // In one folder, 1_1.png and 1_2.png are frames or patches.
+      bool is_candidate = other > &row && other->split == row.split &&
+                          (rule != kFirstNumber || parent_of(row.file) != parent_of(other->file));
+      // Skip the pairs that an earlier rule has already found.
+      for (int earlier = 0; earlier < rule && is_candidate; ++earlier)
+        is_candidate = key_of(row.file, earlier) != key_of(other->file, earlier);
+      if (!is_candidate) continue;
+      auto& [a, b] = pairs[{kind_of(row.file, other->file, rule), kind_of(other->file, row.file, rule)}];
+      a.push_back(row.file);
+      b.push_back(other->file);
+      ++count;
+    }
+  }
+  std::vector<std::array<Paths, 2>> most_frequent_pairs;
   for (auto& [kinds, files] : pairs)
-    if (!kinds.first.starts_with('*') || 20 * files[0].size() > rows.size()) most.push_back(std::move(files));
-  std::ranges::stable_sort(most, std::greater(), [](const auto& files) { return files[0].size(); });
-  most.resize(20 * count > rows.size() ? std::min(most.size(), kMaxPairs) : 0);
-  return most;
+    if (!kinds.first.starts_with('*') || 20 * files[0].size() > rows.size())
+      most_frequent_pairs.push_back(std::move(files));
+  std::ranges::stable_sort(most_frequent_pairs, std::greater(), [](const auto& files) { return files[0].size(); });
+  most_frequent_pairs.resize(20 * count > rows.size() ? std::min(most_frequent_pairs.size(), kMaxPairs) : 0);
+  return most_frequent_pairs;
 }
 
-/// Returns a doubt if a[i] and b[i] are an image and its mask, or two versions of an image; empty if they are neither.
-/// `scene` has the key of a[0].
+/// Returns an error message if the pixels suggest that a[i] and b[i] are an image and its mask, or two versions of one
+/// image. Returns "" otherwise. `scene` lists the rows that have the same key as a[0].
 std::string doubt_pairs(const FileTree& tree, const Rows& rows, Paths a, Paths b,
                         const std::vector<const IndexRow*>& scene, int rule, bool may_be_masks) {
   const auto are_masks = [&](const Paths& files) {
@@ -79,8 +92,8 @@ std::string doubt_pairs(const FileTree& tree, const Rows& rows, Paths a, Paths b
     return 10 * std::ssize(a) * versions < 9 * std::ranges::count_if(rows, in_folder);
   };
   const bool has_classes = !scene.front()->label.empty();
-  const bool are_some = rule != kWholeStem && (is_partly_paired(a[0]) || is_partly_paired(b[0]));
-  if ((has_classes && (in_one_folder || are_some)) || !show_the_same(tree, a, b)) return {};
+  const bool are_only_some_paired = rule != kWholeStem && (is_partly_paired(a[0]) || is_partly_paired(b[0]));
+  if ((has_classes && (in_one_folder || are_only_some_paired)) || !show_the_same(tree, a, b)) return {};
   return fmt::format("files with matching names, such as {} and {}, show the same thing, so they may be pairs", a[0],
                      b[0]);
 }
@@ -98,7 +111,8 @@ std::string doubt_twins(const FileTree& tree, const Rows& rows, bool may_be_mask
   return {};
 }
 
-/// Returns a doubt if masks seem to be among the images, although no names match.
+/// Returns an error message if a sample of the files mixes masks (at least 20%) with photos (at least 25%), or else "".
+/// This finds masks whose names match those of no image.
 std::string doubt_loose_masks(const FileTree& tree, const Rows& rows) {
   Paths files;
   for (const IndexRow& row : rows) files.push_back(row.file);
@@ -114,7 +128,8 @@ const Words kPatientWords = {"patient", "pat", "pid", "subject", "subj", "sub", 
             kPartWords = {"study", "series", "part", "chunk", "shard", "batch", "fold", "subset"};
 const Words kNumberedClassWords = {"class", "cls", "category", "obj", "object"};
 
-/// Returns the first of `counted` that a number follows in `name`, with that number; empty if there is none.
+/// Finds the first word of `name` that is among `counted` and is followed by a number. Returns the word with its
+/// number, such as "sub01" for "sub-01_T1", or "" if there is none.
 std::string numbered_word(std::string_view name, const Words& counted) {
   const Words words = words_of(name);
   for (size_t i = 0; i + 1 < words.size(); ++i)
@@ -123,7 +138,8 @@ std::string numbered_word(std::string_view name, const Words& counted) {
   return {};
 }
 
-/// Returns true if the file names give several numbers to one of `counted`, and most numbers have several files.
+/// Returns true if the file names number sets of files with a word from `counted`, as in "patient3_a" and "patient3_b":
+/// there are several such numbers, and most occur in more than one file.
 bool names_number_sets(const Rows& rows, const Words& counted) {
   std::unordered_map<std::string, size_t> sets;  // their numbers of files
   for (const IndexRow& row : rows) ++sets[numbered_word(stem_of(row.file), counted)];
@@ -136,7 +152,8 @@ bool is_numbered_folder(const std::string& name) {
   return !(numbered_word(name, kPatientWords) + numbered_word(name, kPartWords)).empty();
 }
 
-/// Returns a doubt if the folders that would be classes seem to be something else.
+/// Returns an error message if the folders that would become classes seem to be patients, splits or parts of a
+/// download. Returns "" otherwise.
 std::string doubt_class_folders(const Index& index, const Rows& rows, const ReadOptions& options) {
   std::map<std::string, Paths> classes, held_out;
   for (const IndexRow& row : rows) (is_held_out(row.split) ? held_out : classes)[row.label].push_back(row.file);
@@ -174,27 +191,36 @@ std::string doubt_class_folders(const Index& index, const Rows& rows, const Read
   return {};
 }
 
-/// Returns a doubt if the paths name a training and a held-out split, but the rows have none.
+/// Returns an error message if at least half of the paths contain a word such as "train" or "test", and both kinds of
+/// split occur. Returns "" otherwise. Call it for rows that were read without splits.
 std::string doubt_unread_splits(const Rows& rows) {
-  size_t counts[2] = {};  // training, held-out
+  size_t training_files = 0;
+  size_t held_out_files = 0;
   std::string example;
-  std::unordered_map<std::string_view, std::string> folders;  // the split in each
+  std::unordered_map<std::string_view, std::string> split_by_folder;
   for (const IndexRow& row : rows) {
-    const auto [folder, is_new] = folders.try_emplace(parent_of(row.file));
-    for (const std::string& name : is_new ? split_list(std::string(folder->first), '/') : Paths())
-      if (name != row.label && folder->second.empty()) folder->second = split_word(name);
-    const std::string_view source =
-        row.mask.ends_with(".json") ? row.mask : row.file;  // COCO files are named by split.
+    const auto [entry, is_new_folder] = split_by_folder.try_emplace(parent_of(row.file));
+    std::string& folder_split = entry->second;
+    if (is_new_folder)
+      for (const std::string& name : split_list(std::string(entry->first), '/'))
+        if (name != row.label && folder_split.empty()) folder_split = split_word(name);
+    // If no folder names the split, the name of the image or of its COCO file may.
+    const std::string_view source = row.mask.ends_with(".json") ? row.mask : row.file;
     const bool may_name_split = mentions(base_name(source), {"train", "test", "val"});
-    const std::string split = may_name_split && folder->second.empty() ? split_word(base_name(source)) : folder->second;
-    if (!split.empty()) ++counts[is_held_out(split)];
-    if (is_held_out(split)) example = source;
+    const std::string split = may_name_split && folder_split.empty() ? split_word(base_name(source)) : folder_split;
+    if (is_held_out(split)) {
+      ++held_out_files;
+      example = source;
+    } else if (!split.empty()) {
+      ++training_files;
+    }
   }
-  if (counts[0] == 0 || counts[1] == 0 || 2 * (counts[0] + counts[1]) < rows.size()) return {};
+  if (training_files == 0 || held_out_files == 0 || 2 * (training_files + held_out_files) < rows.size()) return {};
   return fmt::format("paths such as {} name a held-out split, but would be trained on", example);
 }
 
-/// Returns a doubt if the names of unlabeled files fall into a few kinds, such as cat.1.jpg and dog.1.jpg.
+/// Returns an error message if the names of unlabeled files seem to encode classes, as cat.1.jpg and dog.1.jpg do.
+/// Returns "" otherwise. Files are of one kind if their names are equal without numbers and generic words.
 std::string doubt_kinds_of_names(const Rows& rows) {
   std::map<std::string, Paths> kinds;
   size_t total = 0;
@@ -209,28 +235,31 @@ std::string doubt_kinds_of_names(const Rows& rows) {
     if (5 * kinds.size() > rows.size()) return {};
   }
   kinds.erase("");
-  size_t count = 0, largest = 0;
+  size_t in_frequent_kinds = 0, largest = 0;
   for (const auto& [name, files] : kinds) {
-    if (files.size() >= 5) count += files.size();
+    if (files.size() >= 5) in_frequent_kinds += files.size();
     largest = std::max(largest, files.size());
   }
-  if (count == 0 || 20 * count < 19 * total || 10 * largest > 9 * count) return {};
+  // The frequent kinds must cover 95% of the files, and no single kind may have over 90% of those.
+  if (in_frequent_kinds == 0 || 20 * in_frequent_kinds < 19 * total || 10 * largest > 9 * in_frequent_kinds) return {};
   return fmt::format("the files have {} kinds of names, such as {} and {}, which may be classes, patients or nothing",
                      kinds.size(), kinds.begin()->second[0], kinds.rbegin()->second[0]);
 }
 
-/// Returns a doubt if a table that nobody has named leaves out more than a twentieth of the images. A held-out split
-/// that has no labels or masks at all is of no use, and does not count.
+/// Returns an error message if an automatically found table leaves out more than 5% of the images, or else "". A
+/// held-out split that is left out entirely, because it has no labels or masks, does not count.
 std::string doubt_omissions(const Index& index, const std::vector<Lack>& omissions, const Rows& kept) {
   std::set<std::string> splits;
   for (const IndexRow& row : kept) splits.insert(row.split);
   std::vector<SkippedFile> omitted;
   std::ranges::copy_if(index.tree.skipped, std::back_inserter(omitted),
                        [](const SkippedFile& file) { return file.lack != Lack::kNothing; });
-  for (size_t i = 0; i < omissions.size(); ++i)
-    if (const IndexRow& row = index.rows[i];
-        omissions[i] != Lack::kNothing && (!is_held_out(row.split) || splits.contains(row.split)))
+  for (size_t i = 0; i < omissions.size(); ++i) {
+    if (omissions[i] == Lack::kNothing) continue;
+    const IndexRow& row = index.rows[i];
+    if (!is_held_out(row.split) || splits.contains(row.split))
       omitted.push_back({index.tree.prefix + row.file, lack_text(omissions[i])});
+  }
   if (20 * omitted.size() <= kept.size() + omitted.size()) return {};
   return fmt::format(
       "its table leaves out {} of the images, such as {} ({}); to read only what it lists, pass --skip-bad",
@@ -240,8 +269,9 @@ std::string doubt_omissions(const Index& index, const std::vector<Lack>& omissio
 }  // namespace
 
 void note_unread_names(Index& index, const ReadOptions& options) {
-  if ((options.images + options.labels).empty() && !index.has(&IndexRow::label) && !index.has(&IndexRow::mask) &&
-      names_number_sets(index.rows, kNumberedClassWords))
+  const bool is_unlabeled_by_default =
+      (options.images + options.labels).empty() && !index.has(&IndexRow::label) && !index.has(&IndexRow::mask);
+  if (is_unlabeled_by_default && names_number_sets(index.rows, kNumberedClassWords))
     index.findings.push_back({Finding::kDoubtfulLabels,
                               "the file names seem to number classes, but the images are read without labels; write "
                               "{class} for that number, as in --images 'obj{class:d}_*', or pass --labels none",
@@ -266,7 +296,7 @@ void find_doubts(Index& index, const ReadOptions& options, bool compares_images)
   Rows rows;
   for (size_t i = 0; i < omissions.size(); ++i)
     if (omissions[i] == Lack::kNothing) rows.push_back(index.rows[i]);
-  if (index.layouts.contains(Layout::kTable)) {  // What a table states comes before names and looks.
+  if (index.layouts.contains(Layout::kTable)) {  // A table is trusted, so file names and pixels are not examined.
     if (options.labels.empty() && !options.skip_bad) add(doubt_omissions(index, omissions, rows));
   } else if (compares_images && !index.has(&IndexRow::mask) && !index.layouts.contains(Layout::kDicom)) {
     add(doubt_twins(index.tree, rows, /*may_be_masks=*/options.masks.empty()));

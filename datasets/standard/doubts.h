@@ -1,4 +1,5 @@
-// Looks for signs that a convention misreads a folder. A sign stops the command; it never changes the reading.
+// Heuristics that detect when a standard layout would misread a folder, for example by taking masks for images. A
+// "doubt" is a message that describes such a suspicion. It stops the command, and never changes how files are read.
 #pragma once
 
 #include "datasets/standard/index.h"
@@ -6,14 +7,14 @@
 
 namespace agon {
 
-/// Adds to index.doubts what speaks against the rows that a convention has given. With `compares_images`, also looks
-/// for images that are versions or masks of others.
+/// Checks whether the automatically detected layout has misread the folder, and appends a message to index.doubts for
+/// each suspicion. With `compares_images`, also decodes some images to find masks and pairs among them.
 void find_doubts(Index& index, const ReadOptions& options, bool compares_images);
 
-/// Adds to index.findings the classes, splits and patients that the paths seem to name, but the rows do not have.
+/// Adds a note or a warning to index.findings if the paths seem to name classes, splits or patients that the rows lack.
 void note_unread_names(Index& index, const ReadOptions& options);
 
-/// Adds to index.doubts the archives, tables, lists and annotations among Index::other_files.
+/// Appends a message to index.doubts for unread archives, tables, lists and annotations in Index::other_files.
 void doubt_other_files(Index& index, const ReadOptions& options);
 
 /// Returns true for documentation, licenses, checksums, code, and what cameras and file managers leave.

@@ -39,6 +39,7 @@ struct OpenFile {
   const int number;
 };
 
+/// Returns a ByteSource that reads `file` with pread(). Throws Error(kData), naming `path`, if the file is not open.
 ByteSource source_of(const std::shared_ptr<const OpenFile>& file, const std::string& path) {
   struct stat status;
   if (file->number < 0 || fstat(file->number, &status) != 0)
@@ -69,16 +70,22 @@ ByteSource uncompressed(const ByteSource& source, const std::string& path) {
   return copy ? source_of(std::make_shared<OpenFile>(fcntl(copy->descriptor(), F_DUPFD_CLOEXEC, 0)), path) : source;
 }
 
-/// Returns the contents of a file, or at least the first `limit` bytes. Reading few is faster than mapping them.
+/// Returns the contents of a file, or at least its first `limit` bytes. Up to 128 KiB are copied with read(), which is
+/// faster than mmap() for small sizes. Anything larger is memory-mapped.
 FileBytes read_or_map(const std::string& path, size_t limit) {
   constexpr size_t kMaxCopiedBytes = 128 << 10;
   const OpenFile file(open(path.c_str(), O_RDONLY | O_CLOEXEC | O_NONBLOCK));
-  if (struct stat status; file.number >= 0 && fstat(file.number, &status) == 0 && S_ISREG(status.st_mode))
-    if (const size_t size = std::min<size_t>(status.st_size, limit); size <= kMaxCopiedBytes)
-      if (const std::shared_ptr<std::byte[]> copy(new std::byte[size]);
-          read(file.number, copy.get(), size) == static_cast<ssize_t>(size))
-        return {{copy.get(), size}, copy};
-  const auto mapped = std::make_shared<const MappedFile>(path);  // which also explains errors
+  struct stat status;
+  const bool is_regular_file = file.number >= 0 && fstat(file.number, &status) == 0 && S_ISREG(status.st_mode);
+  if (is_regular_file) {
+    const size_t size = std::min<size_t>(status.st_size, limit);
+    if (size <= kMaxCopiedBytes) {
+      const std::shared_ptr<std::byte[]> copy(new std::byte[size]);
+      const ssize_t bytes_read = read(file.number, copy.get(), size);
+      if (bytes_read == static_cast<ssize_t>(size)) return {{copy.get(), size}, copy};
+    }
+  }
+  const auto mapped = std::make_shared<const MappedFile>(path);  // Throws a helpful error for an unreadable file.
   return {mapped->bytes(), mapped};
 }
 
@@ -109,7 +116,7 @@ MembersByPath visible_members(std::vector<ArchiveMember> members, FileTree& tree
   return visible;
 }
 
-/// Replaces links to files of the archive by these files.
+/// Replaces each hard or symbolic link whose target is a file in the same archive by that file.
 void resolve_links(MembersByPath& members) {
   using Type = ArchiveMember::Type;
   for (auto& [path, member] : members) {
@@ -130,6 +137,7 @@ std::string top_folder(const MembersByPath& members) {
   return std::ranges::all_of(members, is_inside) ? top : "";
 }
 
+/// Lists the members of the zip or tar archive tree.name in `tree`, and sets tree.read to a function that extracts one.
 void list_archive(FileTree& tree) {
   ByteSource source = open_source(tree.name);
   const bool zip = is_zip(source) || (tree.name.ends_with(".zip") && !is_tar(source));
@@ -155,7 +163,8 @@ void list_archive(FileTree& tree) {
   tree.read = [source, members, zip, top, prefix = tree.prefix](const std::string& path, size_t limit) {
     const ArchiveMember& member = members->at(top + path);
     const size_t size = std::min<uint64_t>(member.size, limit);
-    const std::shared_ptr<std::byte[]> storage(new std::byte[size]);  // uninitialized: `size` may be a lie
+    // Left uninitialized, so that a corrupt header with a huge size does not commit that much memory.
+    const std::shared_ptr<std::byte[]> storage(new std::byte[size]);
     if (zip)
       read_zip_member(source, member, {storage.get(), size}, prefix + path);
     else
@@ -185,14 +194,17 @@ class FolderWalk {
     }
     if (folder.empty()) {
       if (error) fail(ErrorCode::kData, "cannot read {}: {}", tree_.name, error.message());
-    } else if (const std::string path = folder.substr(0, folder.size() - 1); error) {
-      tree_.files.push_back({path, "is a folder that cannot be read: " + error.message()});
-    } else if (empty) {
-      tree_.empty_folders.push_back(path);
+      return;
     }
+    const std::string path = folder.substr(0, folder.size() - 1);
+    if (error)
+      tree_.files.push_back({path, "is a folder that cannot be read: " + error.message()});
+    else if (empty)
+      tree_.empty_folders.push_back(path);
   }
 
  private:
+  /// Records a file, descends into a folder, or records why `entry` cannot be used.
   void add_entry(const fs::directory_entry& entry, const std::string& path) {
     std::error_code error, ignored;
     const bool is_link = entry.is_symlink(ignored);
@@ -209,6 +221,7 @@ class FolderWalk {
       add(path + "/");
   }
 
+  /// Descends into the folder that `link` points to, unless that would be a cycle or one of too many visits.
   void follow(const fs::path& link, const std::string& path) {
     const std::string target = fs::canonical(link) / "";
     links_.push_back(fs::canonical(link.parent_path()) / "");
@@ -253,6 +266,7 @@ FileTree open_file_tree(const fs::path& path) {
     FolderWalk(tree).add("");
   else
     tree.files.push_back({path.filename()});
+  // The slash sorts before every other character, which orders the paths component by component.
   const auto rank = [](unsigned char c) { return c == '/' ? -1 : c; };
   std::ranges::sort(tree.files, [&](const FileTree::File& a, const FileTree::File& b) {
     return std::ranges::lexicographical_compare(a.path, b.path, {}, rank, rank);

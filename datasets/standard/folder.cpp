@@ -14,6 +14,8 @@ namespace {
 
 namespace fs = std::filesystem;
 
+/// Returns true if `path` is an archive, a table, or a file or folder that may contain images. Throws Error(kData) with
+/// advice for a folder that has packed files but no images.
 bool holds_images(const fs::path& path) {
   if (is_zip_or_tar(path) || is_index_file(path)) return true;
   if (!fs::is_directory(path) && !fs::is_regular_file(path)) return false;
@@ -36,6 +38,7 @@ bool holds_images(const fs::path& path) {
   return false;
 }
 
+/// Lists the files at `path`, and passes them to the reader for .npy files, for paired images, or for plain images.
 RawSource read_folder(const fs::path& path, const ReadOptions& options) {
   ImageFiles files = list_image_files(path, options);
   const ImageFiles::Entry& first = files.train.front();

@@ -48,6 +48,7 @@ uint64_t count_of(const std::vector<int64_t>& extents) {
   return count;
 }
 
+/// Returns a function that computes the size of an IDX file, in bytes, from its header.
 DeclaredSize idx_size(size_t dimensions, const std::string& path) {
   return [=](std::span<const std::byte> prefix) {
     return header_bytes(dimensions) + count_of(read_extents(prefix, dimensions, path));
@@ -128,7 +129,8 @@ void correct_emnist(RawSplit& split, const std::string& file) {
   split.image = [stored = split.image, height = split.height, width = split.width](int64_t index, uint8_t* pixels) {
     std::vector<uint8_t> columns(height * width);
     stored(index, columns.data());
-    for (int64_t i = 0; i < height * width; ++i) pixels[i] = columns[i % width * height + i / width];
+    for (int64_t y = 0; y < height; ++y)
+      for (int64_t x = 0; x < width; ++x) pixels[y * width + x] = columns[x * height + y];
   };
   split.findings.push_back({Finding::kPixels, "EMNIST's images are stored by columns, and were transposed."});
   if (split.labels.empty()) return;
@@ -146,6 +148,7 @@ void correct_emnist(RawSplit& split, const std::string& file) {
   for (const char c : characters) split.class_names.emplace_back(1, c);
 }
 
+/// Reads an IDX image file and its label file, if it has one, without any correction for EMNIST.
 RawSplit read_as_stored(const fs::path& images_path) {
   const auto file = std::make_shared<const FileContents>(images_path, idx_size(3, images_path));
   const IdxArray images = parse_idx(file->bytes(), 3, images_path);
@@ -180,8 +183,8 @@ RawSplit read_split(const fs::path& images_path) {
   return split;
 }
 
-/// Reads one file of images. In a folder of several datasets, a training file stands for its dataset, with the test
-/// split.
+/// Reads the IDX image file `path`. If it is a training file in a folder that holds several datasets, as EMNIST's does,
+/// also reads the test split of the same dataset.
 RawSource read_idx_file(const fs::path& path, const ReadOptions& options) {
   const auto read = [&](const fs::path& images) {
     for (const fs::path& file : {images, labels_of(images)}) check_sibling_link(file, path, options);
@@ -199,6 +202,8 @@ RawSource read_idx_file(const fs::path& path, const ReadOptions& options) {
   return source;
 }
 
+/// Reads one IDX image file, or the training and test files in a folder. Throws Error(kData) if the folder has no
+/// training file, or files of several datasets.
 RawSource read_idx(const fs::path& path, const ReadOptions& options) {
   if (fs::is_regular_file(path)) return read_idx_file(path, options);
   std::vector<fs::path> test = idx_image_files(path, "t10k"), train = idx_image_files(path, "train");

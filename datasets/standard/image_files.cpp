@@ -46,10 +46,11 @@ int64_t reduced(int64_t pixels, int reduction) { return (pixels + reduction - 1)
 /// Returns the central square of an image with this `header`, in the pixels of a frame that is smaller by `reduction`.
 ImageBox central_square(const ImageHeader& header, int reduction) {
   const int64_t side = std::min(header.height, header.width);
-  // The last stored pixel may be a partial one, and comes first after a flip.
+  // If the size is no multiple of `reduction`, the last reduced pixel is only partly inside the image. A flip moves
+  // that pixel to the front, which shifts the image by the missing part.
   const auto margin = [&](int64_t size, bool flips) {
-    return static_cast<double>((size - side) / 2 + (flips ? (reduction - size % reduction) % reduction : 0)) /
-           reduction;
+    const int64_t shift = flips ? (reduction - size % reduction) % reduction : 0;
+    return static_cast<double>((size - side) / 2 + shift) / reduction;
   };
   const double size = static_cast<double>(side) / reduction;
   return {margin(header.height, header.flips_rows), margin(header.width, header.flips_columns), size, size};
@@ -86,9 +87,11 @@ void flatten_alpha(Image& image) {
   image.pixels.resize(image.height * image.width * colors);
 }
 
-/// Converts an image [height, width, 1 to 4] to `planes` [channels, height, width], with 1, 3 or 4 channels.
+/// Converts an interleaved image [height, width, 1 to 4] to `planes` [channels, height, width] in gray (1), RGB (3) or
+/// RGBA (4). A missing alpha channel becomes opaque.
 void write_planes(const Image& image, int64_t channels, uint8_t* planes) {
-  const int64_t area = image.height * image.width, step = image.channels;
+  const int64_t area = image.height * image.width;
+  const int64_t step = image.channels;
   const uint8_t* const pixels = image.pixels.data();
   for (int64_t c = 0; c < channels; ++c, planes += area) {
     if (c == 3 && !has_alpha(step)) {
@@ -97,7 +100,8 @@ void write_planes(const Image& image, int64_t channels, uint8_t* planes) {
       for (int64_t p = 0; p < area; ++p)
         planes[p] = gray_of(pixels[p * step], pixels[p * step + 1], pixels[p * step + 2]);
     } else {
-      const int64_t source = c == 3 ? step - 1 : step >= 3 ? c : 0;
+      const int64_t color_channel = step >= 3 ? c : 0;  // A gray image fills all three colors.
+      const int64_t source = c == 3 ? step - 1 : color_channel;
       for (int64_t p = 0; p < area; ++p) planes[p] = pixels[p * step + source];
     }
   }
@@ -117,7 +121,10 @@ void set_band(const std::vector<T>& gray, int64_t band, int64_t bands, std::vect
   for (size_t p = 0; p < gray.size(); ++p) stack[p * bands + band] = gray[p];
 }
 
-/// Decodes the images of a dataset's files. Its splits share it.
+/// Inspects the image files of a dataset, chooses a common size, number of channels and window, and decodes the images
+/// on demand. The training and the test split share one ImageSet.
+///
+/// A "deep" image has more than 8 bits per value. Its "window" is the range of values that is mapped to 0..255.
 class ImageSet {
  public:
   ImageSet(ImageFiles listing, const ReadOptions& options) : listing_(std::move(listing)), options_(options) {
@@ -126,11 +133,15 @@ class ImageSet {
     for (const ImageFiles::Entry& entry : listing_.test) files_.push_back({.entry = &entry, .is_test = true});
   }
 
-  /// Inspects the files, and returns splits whose images `self` decodes.
+  /// Inspects the files and returns the dataset's splits. `self` must point to this object; the splits keep it alive to
+  /// decode their images.
   RawSource read(const std::shared_ptr<ImageSet>& self) {
     read_headers();
     drop_files_without_pixels();
-    if (!options_.keep_burned_in_text) drop_burned_in_text(), drop_accessory_images();
+    if (!options_.keep_burned_in_text) {
+      drop_burned_in_text();
+      drop_accessory_images();
+    }
     if (options_.skip_bad)
       drop_bad_files();
     else if (std::ranges::any_of(files_, &File::is_bad))
@@ -179,7 +190,8 @@ class ImageSet {
     int64_t reads = 0;            // guarded by cache_guard_
   };
 
-  /// Passes each frame of a file to `take`, with its index. For `reduction`, see DecodeOptions.
+  /// Decodes `file`, and calls take(index, frame) for each frame of the selected volume. Slices that stack_frames() has
+  /// declared to be channels are first merged into one frame. Each side shrinks by the factor `reduction`.
   void decode(const File& file, const std::function<void(int64_t, Frame&)>& take, int reduction = 1) const {
     const std::string& name = file.entry->name;
     const ImageHeader& header = file.header;
@@ -187,14 +199,17 @@ class ImageSet {
       if (!as_in_header) fail(ErrorCode::kData, "{} does not match its header, or changed while it was read", name);
     };
     const FileBytes contents = listing_.read(name);
-    const int64_t first = listing_.volume * header.frames, all = listing_.volumes * header.frames;
-    int64_t index = 0, slice = 0;
+    const int64_t first = listing_.volume * header.frames;
+    const int64_t total_frames = listing_.volumes * header.frames;
+    int64_t index = 0;
+    int64_t slice = 0;
     Frame stack;
     decode_frames(contents.bytes, name, {.slice_axis = options_.slice_axis, .reduction = reduction}, [&](Frame& frame) {
       if (header.stacked > 1) {
         check(std::ssize(frame.values) + std::ssize(frame.pixels) == header.height * header.width);
         for (int64_t band = 0; band < header.channels; ++band) {
-          if ((2 * band + 1) * header.stacked / (2 * header.channels) != slice) continue;  // the nearest slice
+          const int64_t nearest_slice = (2 * band + 1) * header.stacked / (2 * header.channels);
+          if (nearest_slice != slice) continue;
           set_band(frame.values, band, header.channels, stack.values);
           set_band(frame.pixels, band, header.channels, stack.pixels);
         }
@@ -204,11 +219,13 @@ class ImageSet {
         frame.pixels = std::exchange(stack.pixels, {});
       }
       const int64_t size = header.deep ? std::ssize(frame.values) : std::ssize(frame.pixels);
-      check(index < all &&
+      check(index < total_frames &&
             size == reduced(header.height, reduction) * reduced(header.width, reduction) * header.channels);
-      if (const int64_t own = index++ - first; own >= 0 && own < header.frames) take(own, frame);
+      const int64_t index_in_volume = index - first;
+      ++index;
+      if (index_in_volume >= 0 && index_in_volume < header.frames) take(index_in_volume, frame);
     });
-    check(index == all);
+    check(index == total_frames);
   }
 
   /// Calls `inspect` for each file, in parallel.
@@ -229,6 +246,7 @@ class ImageSet {
     });
   }
 
+  /// Reads the header of each file into File::header, or the reason why that fails into File::error.
   void read_headers() {
     try_each_file("reading the headers in", [&](File& file) {
       const FileBytes contents = listing_.read(file.entry->name);
@@ -241,7 +259,8 @@ class ImageSet {
     });
   }
 
-  /// Makes the header describe images whose bands are the slices of a volume, or the channels of an ImageJ stack.
+  /// Rewrites the header of `file` so that several frames count as the channels of one image. This applies to the
+  /// slices of a volume with --depth, and to the channels of an ImageJ stack.
   void stack_frames(File& file) const {
     ImageHeader& header = file.header;
     if (header.frames == 0 || (options_.depth == 0 && header.stacked == 1)) return;
@@ -278,7 +297,8 @@ class ImageSet {
       fail(ErrorCode::kData, "no training image is left in {}: each {}", listing_.name, kBurnedInReason);
   }
 
-  /// Skips the few localizers and screenshots that a scanner exports with its slices.
+  /// Skips the localizers (scout images) and screenshots that a scanner exports with its slices, unless they number
+  /// more than a quarter of the CT, MR and PET slices.
   void drop_accessory_images() {
     const auto is_accessory = [](const File& file) {
       return file.header.is_accessory && (file.entry->mask + file.entry->condition).empty() &&
@@ -295,7 +315,7 @@ class ImageSet {
     std::erase_if(files_, is_accessory);
   }
 
-  /// Counts the files of which the decoder leaves something out, such as an animation, or has something to say.
+  /// Adds findings that count the files which are only partly read, such as animations, or whose pixels need a warning.
   void note_unread_parts() {
     std::map<std::string, int64_t> unread, counts;
     for (const File& file : files_) {
@@ -315,8 +335,9 @@ class ImageSet {
           count);
   }
 
-  /// Sets the keys of the files that are in a group: the one that a person gave, or else the patient in the header, or
-  /// else the one that the listing guessed. A patient that all headers share is a placeholder.
+  /// Sets File::key to the file's group, so that a patient's images stay in one split. A group that the user has stated
+  /// comes first, then the PatientID in the header, then a guess from the path. If all headers have the same PatientID,
+  /// it is a placeholder and is ignored.
   void group_by_patient() {
     const auto patient_of = [&](const File& file) {
       const bool is_given = file.entry->group_is_stated && listing_.groups_are_given;
@@ -325,22 +346,22 @@ class ImageSet {
     std::set<uint64_t> patients;
     for (const File& file : files_) patients.insert(patient_of(file));
     patients.erase(0);
-    size_t known = 0;
+    size_t files_with_patient_id = 0;
     std::set<uint64_t> groups[2];  // training, test
     for (File& file : files_) {
       const bool by_header = patients.size() > 1 && patient_of(file) != 0;
       file.key = by_header ? file.header.patient : file.entry->group;
       file.group_is_stated = by_header || file.entry->group_is_stated;
       groups[file.is_test].insert(file.key);
-      known += by_header;
+      files_with_patient_id += by_header;
     }
     add_findings(findings_, shared_group_warnings(groups[0], groups[1]));
-    if (!files_.back().is_test && patients.size() < known)
+    if (!files_.back().is_test && patients.size() < files_with_patient_id)
       findings_.push_back({Finding::kLayout, "The images of a patient stay on one side of the held-out split."});
   }
 
-  /// Sets the keys of the files that are in no group, from the values of all their frames. Those that may never be
-  /// decoded at their full size get the hash of their compressed pixels, without the metadata.
+  /// Sets the key of each file without a group to a hash of its decoded pixels; the key decides whether the file is
+  /// held out. For files that can be decoded at a reduced size, hashes the compressed pixels to avoid a full decoding.
   void hash_files() {
     std::call_once(hashed_, [&] {
       for_each_file("choosing the held-out images of", [&](File& file) {
@@ -355,7 +376,7 @@ class ImageSet {
         std::vector<uint64_t> keys;
         decode_or_fail(file, [&](int64_t, Frame& frame) {
           const int64_t area = header.height * header.width;
-          if (header.deep) {
+          if (header.deep) {  // More than 8 bits: hash the float values, transposed from [H, W, C] to [C, H, W].
             std::vector<float> planes(frame.values.size());
             for (int64_t i = 0; i < std::ssize(planes); ++i)
               planes[i] = frame.values[i % area * header.channels + i / area];
@@ -415,16 +436,20 @@ class ImageSet {
     }
   }
 
-  /// Sets the channels of a dataset in which `first` has bands.
+  /// Sets the number of channels of a multi-band dataset: --channels, or else the bands of `first`. Throws Error(kData)
+  /// if a file has too few bands or, without --channels, another number of them.
   void choose_bands(const File& first) {
     channels_ = options_.channels > 0 ? options_.channels : first.header.channels;
-    for (const File& file : files_)
-      if (const int64_t own = file.header.channels;
-          options_.channels > 0 ? file.header.has_bands && own < channels_ : !file.header.has_bands || own != channels_)
+    for (const File& file : files_) {
+      const int64_t file_channels = file.header.channels;
+      const bool has_too_few = file.header.has_bands && file_channels < channels_;
+      const bool differs = !file.header.has_bands || file_channels != channels_;
+      if (options_.channels > 0 ? has_too_few : differs)
         fail(ErrorCode::kData,
              "expected {} bands in {} as in {}, found {} channels; remove one kind, or keep the first 1, 3 or 4 bands "
              "with --channels",
-             channels_, file.entry->name, options_.channels > 0 ? "--channels" : first.entry->name, own);
+             channels_, file.entry->name, options_.channels > 0 ? "--channels" : first.entry->name, file_channels);
+    }
     if (std::ranges::any_of(files_, [&](const File& file) { return file.header.channels > channels_; }))
       findings_.push_back(
           {Finding::kPixels, fmt::format("Only the first {} bands are read; without --channels, all are.", channels_)});
@@ -434,8 +459,9 @@ class ImageSet {
       info_.bands = channels_;
   }
 
-  /// Returns the fraction of a file's pixels that are colored, not counting a plain gray background. Sets a bit of
-  /// `hue` for each bright channel of the most colorful one.
+  /// Returns the fraction of a file's pixels that are not gray. A run of equal gray pixels counts once, so that a plain
+  /// background does not dilute the result. Sets `hue` to the bright channels of the most saturated pixel, as a bit
+  /// mask (1 red, 2 green, 4 blue), unless no pixel is clearly saturated.
   double colored_fraction(const File& file, int& hue) {
     constexpr int kNoise = 6;  // levels by which JPEG makes the channels of a gray differ
     const ImageHeader& header = file.header;
@@ -447,14 +473,21 @@ class ImageSet {
     decode_or_fail(
         file,
         [&](int64_t, Frame& frame) {
-          int last = -1, strongest = 64;
+          int previous_high = -1;
+          int max_chroma = 64;  // Paler pixels do not set `hue`.
           for (auto pixel = frame.pixels.begin(); pixel != frame.pixels.end(); pixel += header.channels) {
-            const int low = std::min(pixel[0], std::min(pixel[1], pixel[2])),
-                      high = std::max(pixel[0], std::max(pixel[1], pixel[2]));
-            colored += high - low > kNoise;
-            if (const int middle = (low + high) / 2; high - low > strongest)
-              strongest = high - low, hue = (pixel[0] > middle) + 2 * (pixel[1] > middle) + 4 * (pixel[2] > middle);
-            counted += std::exchange(last, high) != high || high - low > kNoise;
+            const int low = std::min(pixel[0], std::min(pixel[1], pixel[2]));
+            const int high = std::max(pixel[0], std::max(pixel[1], pixel[2]));
+            const int chroma = high - low;
+            const bool is_colored = chroma > kNoise;
+            colored += is_colored;
+            counted += is_colored || high != previous_high;
+            previous_high = high;
+            if (chroma > max_chroma) {
+              max_chroma = chroma;
+              const int middle = (low + high) / 2;
+              hue = (pixel[0] > middle) + 2 * (pixel[1] > middle) + 4 * (pixel[2] > middle);
+            }
           }
         },
         reduction);
@@ -463,6 +496,7 @@ class ImageSet {
 
   /// Returns true if under 2% of the pixels in a sample of the files are colored, and under a tenth in each class.
   bool looks_gray() {
+    // Spread the sample over the files by the golden ratio, and add the first two files of each class.
     const size_t count = std::min(files_.size(), std::clamp<size_t>(files_.size() / 32, 64, 512));
     std::set<size_t> chosen;
     for (size_t i = 0; i < count; ++i)
@@ -471,45 +505,49 @@ class ImageSet {
     for (size_t i = 0; i < files_.size(); ++i)
       if (++seen[files_[i].entry->label] <= 2 || count == files_.size()) chosen.insert(i);
     const std::vector sample(chosen.begin(), chosen.end());
-    constexpr double kUnit = 1 << 20;  // Sums of integers do not depend on the threads.
+    constexpr double kUnit = 1 << 20;  // Fractions are summed in fixed point, so the order of threads does not matter.
     const auto limit = static_cast<int64_t>(0.02 * kUnit) * std::ssize(sample);
     std::vector<int64_t> colored(sample.size());
     std::vector<int> hues(sample.size());
     std::atomic<int64_t> total = 0;
     ParallelPass("looking for color in " + listing_.name, std::ssize(sample)).run(std::ssize(sample), [&](int64_t i) {
-      if (total < limit) total += colored[i] = std::llround(kUnit * colored_fraction(files_[sample[i]], hues[i]));
+      if (total >= limit) return;
+      colored[i] = std::llround(kUnit * colored_fraction(files_[sample[i]], hues[i]));
+      total += colored[i];
     });
-    std::erase(hues, 0);  // Marks of several colors in most images may be what tells them apart.
-    if (2 * hues.size() > sample.size() &&
-        std::ranges::none_of(hues, [&](int hue) { return 5 * std::ranges::count(hues, hue) > 4 * std::ssize(hues); }))
-      return false;
+    // Keep the color if most images have a colored mark and no hue has over 80% of them: the hue may carry meaning.
+    std::erase(hues, 0);
+    const auto is_dominant = [&](int hue) { return 5 * std::ranges::count(hues, hue) > 4 * std::ssize(hues); };
+    if (2 * hues.size() > sample.size() && std::ranges::none_of(hues, is_dominant)) return false;
     std::map<int32_t, double> excess;  // by class
     for (size_t i = 0; i < sample.size(); ++i) excess[files_[sample[i]].entry->label] += colored[i] / kUnit - 0.1;
-    return total < limit && std::ranges::all_of(excess, [](const auto& one) { return one.second < 0; });
+    return total < limit && std::ranges::all_of(excess, [](const auto& of_class) { return of_class.second < 0; });
   }
 
-  /// Sets the channels of the dataset's images.
+  /// Sets the number of channels: --channels if given, else 3 if the files are really in color, and else 1.
   void choose_channels() {
     const auto with_bands = std::ranges::find_if(files_, [](const File& file) { return file.header.has_bands; });
     if (with_bands != files_.end()) return choose_bands(*with_bands);
     const auto is_color = [](const File& file) { return file.header.channels >= 3; };
-    const auto color = std::ranges::count_if(files_, is_color);
-    channels_ = options_.channels > 0 ? options_.channels : color > 0 ? 3 : 1;
-    if (options_.channels > 0 || color == 0) return;
+    const auto color_files = std::ranges::count_if(files_, is_color);
+    const int64_t default_channels = color_files > 0 ? 3 : 1;
+    channels_ = options_.channels > 0 ? options_.channels : default_channels;
+    if (options_.channels > 0 || color_files == 0) return;
     if (!options_.keeps_rgb && options_.masks != "last-channel" && looks_gray()) {
-      if (options_.data_dependent) channels_ = 1;  // Sites must not decide alone.
+      if (options_.data_dependent) channels_ = 1;  // A site keeps RGB, because other sites may have color.
       findings_.push_back(
           {Finding::kPixels, fmt::format("The RGB files are gray, apart from at most a few colored marks{}",
                                          channels_ == 1 ? ", and are read as one channel; --channels 3 keeps the color."
                                                         : "; pass --channels 1 at all sites to read them as gray.")});
-    } else if (2 * color < std::ssize(files_))
+    } else if (2 * color_files < std::ssize(files_))
       findings_.push_back(
           {Finding::kPixels,
            fmt::format("All images are read as RGB, for {} in color among {} files; --channels 1 reads them as gray.",
-                       color, files_.size())});
+                       color_files, files_.size())});
   }
 
-  /// Sets the size of the dataset's images.
+  /// Sets the height and width of the dataset's images: --size if given, else the size that all files share. Files of
+  /// mixed sizes get a default size, or that of the majority if it is small.
   void choose_size() {
     height_ = options_.size;
     width_ = options_.width > 0 ? options_.width : options_.size;
@@ -530,28 +568,29 @@ class ImageSet {
     const auto common = std::ranges::max_element(sizes, {}, [](const auto& size) { return size.second; });
     std::tie(height_, width_) = common->first;
     if (sizes.size() == 1) return;
-    const size_t count = files_.size(), same = common->second;
+    const size_t count = files_.size();
+    const size_t with_common_size = common->second;
     if (options_.default_height > 0) {
       height_ = options_.default_height;
       width_ = options_.default_width;
     } else if (!options_.data_dependent) {  // the same at all sites
       height_ = width_ = kDefaultSide;
-    } else if (2 * same <= count || std::max(height_, width_) > kMaxCommonSide) {
+    } else if (2 * with_common_size <= count || std::max(height_, width_) > kMaxCommonSide) {
       std::ranges::sort(sides);
       height_ = width_ = std::min(kDefaultSide, sides[count / 2]);
       if (sides[count / 2] > kDefaultSide) median_side_ = sides[count / 2];
     }
+    const char* method = "center-cropped and resized";
+    if (options_.resize == Resize::kPad) method = "resized and padded";
+    if (options_.resize == Resize::kStretch) method = "stretched";
     findings_.push_back(
         {Finding::kPixels,
          fmt::format(
              "The images have {} different sizes, and were {} to {} x {} pixels; --size and --resize change this.",
-             sizes.size(),
-             options_.resize == Resize::kPad       ? "resized and padded"
-             : options_.resize == Resize::kStretch ? "stretched"
-                                                   : "center-cropped and resized",
-             height_, width_)});
+             sizes.size(), method, height_, width_)});
   }
 
+  /// Builds the training or the test split: its labels and annotations, and callbacks that hash and decode its images.
   RawSplit make_split(const std::shared_ptr<ImageSet>& self, bool is_test) {
     RawSplit split{
         .name = listing_.name, .channels = channels_, .height = height_, .width = width_, .median_side = median_side_};
@@ -592,11 +631,14 @@ class ImageSet {
     return split;
   }
 
-  /// Gives each file the window of its own percentiles.
+  /// Sets the window (the range mapped to 0..255) of each file from the percentiles of its own values, for --window
+  /// each.
   void window_each_file() {
     for_each_file("choosing the window of", [&](File& file) {
-      const int64_t channels = file.header.channels, colors = channels - has_alpha(file.header);
-      const int64_t step = file.header.frames * file.header.height * file.header.width / kWindowSamples | 1;
+      const int64_t channels = file.header.channels;
+      const int64_t colors = channels - has_alpha(file.header);
+      const int64_t pixels = file.header.frames * file.header.height * file.header.width;
+      const int64_t step = (pixels / kWindowSamples) | 1;  // odd, and so at least 1
       std::vector<float> sample;
       decode_or_fail(file, [&](int64_t, Frame& frame) {
         if (!file.header.deep) frame.values.assign(frame.pixels.begin(), frame.pixels.end());
@@ -610,11 +652,11 @@ class ImageSet {
     findings_.push_back({Finding::kPixels, "Each file was mapped to 0..255 by its own percentiles 0.5 and 99.5."});
   }
 
-  /// Holds what the deep frames say about the window that they need.
+  /// Holds the statistics from which the window for frames of more than 8 bits is chosen.
   struct WindowEvidence {
-    std::vector<float> sample;         // its order depends on the threads, but not its percentiles
-    std::optional<Window> type_range;  // of the frames without a window; Window() if they differ
-    int64_t with_own = 0;              // number of frames that have a window
+    std::vector<float> sample;         // pixel values; their order depends on the threads, but their percentiles do not
+    std::optional<Window> type_range;  // Frame::range of the frames without a window; Window() if their ranges differ
+    int64_t with_own = 0;              // number of frames whose file declares a window
   };
 
   /// Appends up to `count` color values of frame `index` of `file` to `sample`, at random if it has more. Skips
@@ -632,11 +674,12 @@ class ImageSet {
     }
   }
 
-  /// Decodes the `deep` frames. Records their own windows, and samples the training frames that have none.
-  WindowEvidence gather_window_evidence(const RawSource& source, int64_t deep) {
-    const bool excludes = !source.test && options_.data_dependent && options_.holds_out();
-    const std::vector<bool> held_out = excludes ? held_out_mask(source.train) : std::vector<bool>();
-    const int64_t per_frame = std::max<int64_t>(16, kWindowSamples / deep);
+  /// Decodes all frames of more than 8 bits, of which there are `deep_frames`. Counts the windows that their files
+  /// declare, and samples the values of the training frames that declare none.
+  WindowEvidence gather_window_evidence(const RawSource& source, int64_t deep_frames) {
+    const bool will_hold_out = !source.test && options_.data_dependent && options_.holds_out();
+    const std::vector<bool> held_out = will_hold_out ? held_out_mask(source.train) : std::vector<bool>();
+    const int64_t per_frame = std::max<int64_t>(16, kWindowSamples / deep_frames);
     std::mutex guard;
     WindowEvidence evidence;
     const auto inspect = [&](const File& file, int64_t index, const Frame& frame) {
@@ -659,28 +702,30 @@ class ImageSet {
     return evidence;
   }
 
-  /// Sets the window of deep frames that have none. Test images, and those that will be held out, do not influence it.
+  /// Chooses the window (the range mapped to 0..255) for frames of more than 8 bits: --window if given, else
+  /// percentiles of the training values. Test images, and images that will be held out, do not influence it.
   void choose_window(const RawSource& source) {
-    int64_t deep = 0;
-    for (const File& file : files_) deep += file.header.deep ? file.header.frames : 0;
+    int64_t deep_frames = 0;
+    for (const File& file : files_) deep_frames += file.header.deep ? file.header.frames : 0;
     if (options_.windows_each_file()) return window_each_file();
     if (const Window* fixed = options_.fixed_window()) {
       window_ = *fixed;
       findings_.push_back(
-          {Finding::kPixels, deep > 0 ? fmt::format("Values of more than 8 bits were mapped to 0..255 by --window {}.",
-                                                    window_text(window_))
-                                      : "--window has no effect, because no image has more than 8 bits."});
+          {Finding::kPixels,
+           deep_frames > 0
+               ? fmt::format("Values of more than 8 bits were mapped to 0..255 by --window {}.", window_text(window_))
+               : "--window has no effect, because no image has more than 8 bits."});
       return;
     }
-    if (deep == 0) return;
+    if (deep_frames == 0) return;
 
-    WindowEvidence evidence = gather_window_evidence(source, deep);
+    WindowEvidence evidence = gather_window_evidence(source, deep_frames);
     if (evidence.with_own > 0)
       findings_.push_back({Finding::kPixels,
                            fmt::format("{} of {} images of more than 8 bits were mapped to 0..255 by their file's own "
                                        "window; --window LOW:HIGH sets one for all.",
-                                       evidence.with_own, deep)});
-    if (evidence.with_own == deep) return;
+                                       evidence.with_own, deep_frames)});
+    if (evidence.with_own == deep_frames) return;
     if (evidence.sample.empty())
       fail(ErrorCode::kData,
            "only test images of {} have more than 8 bits and no window of their own; pass --window LOW:HIGH",
@@ -691,16 +736,16 @@ class ImageSet {
 
   /// Records the window, and findings if the images are not all mapped to pixels in the same way.
   void note_windows() {
-    const auto deep = std::ranges::count_if(files_, [](const File& file) { return file.header.deep; });
-    if (deep == 0 || options_.windows_each_file()) return;
-    if (deep < std::ssize(files_))
+    const auto deep_files = std::ranges::count_if(files_, [](const File& file) { return file.header.deep; });
+    if (deep_files == 0 || options_.windows_each_file()) return;
+    if (deep_files < std::ssize(files_))
       findings_.push_back(
           {Finding::kDoubtfulPixels,
            fmt::format(
                "The bit depths differ: {} of the {} files have 8 bits and are not windowed, so their brightness "
                "may not match "
                "that of the others.",
-               std::ssize(files_) - deep, files_.size())});
+               std::ssize(files_) - deep_files, files_.size())});
     if (own_windows_.size() > 1)
       findings_.push_back(
           {Finding::kDoubtfulPixels,
@@ -722,7 +767,7 @@ class ImageSet {
     bool is_inverted = false;
   };
 
-  /// Decodes a deep `file` and describes its values. Warns once of NaN. Thread-safe.
+  /// Decodes a `file` of more than 8 bits and describes its values. Warns about NaN once per dataset. Thread-safe.
   FileValues examine_file_values(const File& file) {
     const int64_t channels = file.header.channels;
     const int64_t colors = channels - has_alpha(file.header);
@@ -744,8 +789,8 @@ class ImageSet {
     return values;
   }
 
-  /// Records the range of the values that share one window, and warns if it does not suit all of their files. Decodes
-  /// only some files of a large dataset.
+  /// Records the range of the values to which the common window applies, and warns about files that the window does not
+  /// suit. Decodes only some files of a large dataset.
   void survey_values() {
     constexpr int64_t kMaxPixels = 1 << 25, kMinFiles = 8;
     if (window_ == Window()) return;
@@ -753,7 +798,7 @@ class ImageSet {
     for (const File& file : files_) pixels += file.header.frames * file.header.height * file.header.width;
     const int64_t step = std::min(pixels / kMaxPixels, std::ssize(files_) / kMinFiles) | 1;
     std::mutex guard;
-    Window all{INFINITY, -INFINITY};
+    Window total_range{INFINITY, -INFINITY};
     int64_t examined = 0, misfits = 0, inverted = 0;
     for_each_file("examining the values in", [&](File& file) {
       if (!file.header.deep || (&file - files_.data()) % step != 0) return;
@@ -761,12 +806,12 @@ class ImageSet {
       if (values.count == 0) return;
       const bool is_mostly_above = 4 * values.above > 3 * values.count;
       const std::lock_guard lock(guard);
-      all = {std::min(all.low, values.range.low), std::max(all.high, values.range.high)};
+      total_range = {std::min(total_range.low, values.range.low), std::max(total_range.high, values.range.high)};
       ++examined;
       misfits += uses_little_of(values.range, window_) || is_mostly_above;
       inverted += values.is_inverted;
     });
-    if (examined > 0) info_.values = rounded_range(all);
+    if (examined > 0) info_.values = rounded_range(total_range);
     if (misfits > 0)
       findings_.push_back(
           {Finding::kDoubtfulPixels,
@@ -796,19 +841,19 @@ class ImageSet {
             {Finding::kDoubtfulPixels, fmt::format("The files differ in {}, but are read as one kind of image: {}.",
                                                    name, most_frequent(values))});
     }
-    std::vector<double> fields;
-    for (const File& file : files_)
-      if (const double field = file.header.pixel_width * static_cast<double>(file.header.width);
-          field > 0 && field < 1e30)
-        fields.push_back(field);
-    if (!fields.empty()) {
-      std::ranges::sort(fields);
-      info_.field_of_view = parse_double(fmt::format("{:.3g}", fields[fields.size() / 2]));
-      if (fields.back() > 2 * fields.front())
+    std::vector<double> widths_mm;
+    for (const File& file : files_) {
+      const double width_mm = file.header.pixel_width * static_cast<double>(file.header.width);
+      if (width_mm > 0 && width_mm < 1e30) widths_mm.push_back(width_mm);
+    }
+    if (!widths_mm.empty()) {
+      std::ranges::sort(widths_mm);
+      info_.field_of_view = parse_double(fmt::format("{:.3g}", widths_mm[widths_mm.size() / 2]));
+      if (widths_mm.back() > 2 * widths_mm.front())
         findings_.push_back(
             {Finding::kDoubtfulPixels, fmt::format("By their pixel spacing, the images are from {:.3g} to "
                                                    "{:.3g} mm wide; they are not brought to one scale.",
-                                                   fields.front(), fields.back())});
+                                                   widths_mm.front(), widths_mm.back())});
     }
     info_.slice_axis = options_.slice_axis;
     const auto is_gray = [](const File& file) { return file.header.channels < 3 && !file.header.has_bands; };
@@ -819,8 +864,8 @@ class ImageSet {
     if (std::ranges::any_of(files_, is_reshaped)) info_.resize = options_.resize.value_or(Resize::kCrop);
   }
 
-  /// Adds a note if alpha weights the colors. If it is dropped and any pixel is not opaque, adds a warning, or a note
-  /// if that was asked for.
+  /// Tells the user how the alpha channel is treated. If it is kept, notes that resizing weights the colors by it. If
+  /// it is dropped although some pixel is transparent, adds a warning, or only a note if the user chose the channels.
   void note_transparency() {
     const auto is_weighted = [&](const File& file) {
       return has_alpha(file.header) && (file.header.height != height_ || file.header.width != width_);
@@ -850,7 +895,8 @@ class ImageSet {
                      is_asked_for ? "" : fmt::format(", and --channels {} confirms this", channels_))});
   }
 
-  /// Throws a DoubtError if many of a sample of the files are nearly white wherever they are opaque.
+  /// Throws a DoubtError if compositing on white would erase the images: a quarter of up to 16 sampled files are nearly
+  /// white shapes on a transparent background.
   void check_shapes_survive() {
     const size_t count = std::min<size_t>(files_.size(), 16);
     size_t lost = 0;
@@ -858,7 +904,10 @@ class ImageSet {
       const File& file = files_[i * files_.size() / count];
       const int64_t step = file.header.channels;
       if (!has_alpha(file.header) || file.header.deep) continue;
-      double opacity = 0, darkness = 0, clearness = 0;
+      // Sums over the pixels of alpha, of 1 - alpha, and of the distance from white weighted by alpha.
+      double opacity = 0;
+      double clearness = 0;
+      double darkness = 0;
       decode_or_fail(file, [&](int64_t, Frame& frame) {
         for (auto pixel = frame.pixels.begin(); pixel != frame.pixels.end(); pixel += step) {
           const double alpha = pixel[step - 1] / 255.;
@@ -876,9 +925,10 @@ class ImageSet {
                      "--channels 4 keeps the alpha channel.", "keep the alpha channel", {"--channels", "4"});
   }
 
-  /// Returns the pixels of a deep frame.
+  /// Maps a frame of more than 8 bits to 0..255 by its window. Padding becomes black, and alpha is not windowed.
   std::vector<uint8_t> apply_window(const File& file, const Frame& frame) {
-    const Window window = file.window.value_or(options_.fixed_window() || !frame.window ? window_ : *frame.window);
+    const bool uses_common_window = options_.fixed_window() || !frame.window;
+    const Window window = file.window.value_or(uses_common_window ? window_ : *frame.window);
     std::vector<uint8_t> pixels(frame.values.size());
     const Window mapping = frame.inverted ? Window{window.high, window.low} : window;
     std::ranges::transform(frame.values, pixels.begin(), [&](float value) {
@@ -891,18 +941,23 @@ class ImageSet {
     return pixels;
   }
 
-  /// Writes one sample [channels, height, width], which has the `index` in its split.
+  /// Crops or resizes `whole` to the dataset's size, and writes it to `planes` [channels, height, width]. `index` is
+  /// the sample's position in its split, and selects the random crop.
   void write_sample(const Image& whole, bool has_bands, int64_t index, uint8_t* planes) const {
     Image fitted;
     const Image* image = &whole;
-    if (options_.resize == Resize::kRandomCrop)
-      image = &(fitted = random_crop(whole, height_, width_, index, options_.crop_step));
+    if (options_.resize == Resize::kRandomCrop) {
+      fitted = random_crop(whole, height_, width_, index, options_.crop_step);
+      image = &fitted;
+    }
     const bool resizes = image->height != height_ || image->width != width_;
     if (!has_bands) {
-      if (resizes)
-        image = &(fitted = has_alpha(whole.channels) && options_.masks != "last-channel"
-                               ? resize_with_alpha(whole, height_, width_, options_.resize)
-                               : resize(whole, height_, width_, options_.resize));
+      if (resizes) {
+        const bool weights_by_alpha = has_alpha(whole.channels) && options_.masks != "last-channel";
+        fitted = weights_by_alpha ? resize_with_alpha(whole, height_, width_, options_.resize)
+                                  : resize(whole, height_, width_, options_.resize);
+        image = &fitted;
+      }
       return write_planes(*image, channels_, planes);
     }
     for (int64_t c = 0; c < channels_; ++c) {
@@ -915,7 +970,9 @@ class ImageSet {
   /// Decodes a file into `images` [samples, channels, height, width].
   void convert(const File& file, uint8_t* images) {
     const ImageHeader& header = file.header;
-    int reduction = 1;  // as by Pillow's Image.draft(); with --resize, pixels equal those of a full decoding
+    // Decode at 1/2, 1/4 or 1/8 of the size if the image shrinks anyway, like Pillow's Image.draft(). With --resize,
+    // always decode the full size.
+    int reduction = 1;
     if (is_reducible(header) && !file.window && !options_.resize && height_ == width_)
       while (reduction < 8 && 2 * reduction * height_ <= std::min(header.height, header.width)) reduction *= 2;
     const auto write_reduced = [&](int64_t, Frame& frame) {
@@ -935,7 +992,8 @@ class ImageSet {
     });
   }
 
-  /// Writes one sample of a file. Keeps the others until all have been read, or until other files displace them.
+  /// Writes sample number `frame` of `file` to `pixels`. A file with several samples is decoded once, and stays in an
+  /// LRU cache until all of its samples have been read. Thread-safe.
   void read_image(const File& file, int64_t frame, uint8_t* pixels) {
     if (samples_of(file) == 1) return convert(file, pixels);
     const auto is_this = [&](const auto& cached) { return cached.first == &file; };
@@ -945,7 +1003,9 @@ class ImageSet {
     else
       cache_.emplace_front(&file, std::make_shared<Volume>());
     const std::shared_ptr<Volume> volume = cache_.front().second;
-    if (++volume->reads == samples_of(file) * (1 + options_.flip)) cache_.pop_front();
+    const int64_t expected_reads = samples_of(file) * (options_.flip ? 2 : 1);
+    ++volume->reads;
+    if (volume->reads == expected_reads) cache_.pop_front();
     if (cache_.size() > max_cached_) cache_.pop_back();
     cache_lock.unlock();
 
@@ -980,6 +1040,7 @@ std::string errors_by_cause(const std::vector<SkippedFile>& errors) {
   constexpr size_t kShown = 6;
   std::map<std::string, std::vector<const SkippedFile*>> by_cause;
   for (const SkippedFile& error : errors) {
+    // Errors have the same cause if their messages are equal without the file's name and without numbers.
     std::string cause = error.reason;
     if (const size_t name = cause.find(error.name); name != cause.npos) cause.erase(name, error.name.size());
     std::erase_if(cause, [](unsigned char c) { return std::isdigit(c); });

@@ -12,7 +12,7 @@
 
 namespace agon {
 
-/// Is the reason for leaving out a file with ImageHeader::has_burned_in_text.
+/// Explains to the user why a file with ImageHeader::has_burned_in_text is left out.
 inline constexpr const char* kBurnedInReason =
     "declares identifying text that is burned into the pixels; --keep-burned-in-text keeps it";
 
@@ -22,7 +22,7 @@ struct ImageFiles {
     std::string name;                         ///< path, for messages and for `read`
     int32_t label = -1;                       ///< index into `class_names`; -1: unlabeled
     uint64_t group = 0;                       ///< hash of the name of its group, such as a patient; 0: none
-    bool group_is_stated = false;             ///< see Annotations::groups_are_guessed
+    bool group_is_stated = false;             ///< `group` comes from a table or a pattern, and is not a guess
     int32_t site = -1;                        ///< index into `site_names`; -1: none
     std::vector<float> attributes = {};       ///< one for each of `attribute_names`, or none
     std::string mask = {};                    ///< path of its mask; empty: none
@@ -38,22 +38,23 @@ struct ImageFiles {
   std::vector<SkippedFile> skipped;                        ///< files that the listing left out
   Findings findings;
   std::vector<std::string> attribute_names;
-  bool groups_are_given = false;  ///< see Index
+  bool groups_are_given = false;  ///< the user has stated the groups, so they override DICOM's PatientID
   PixelInfo pixel_info;           ///< what the layout says about the pixels
   int64_t volumes = 1;            ///< equal parts into which the frames of each file are divided
-  int64_t volume = 0;             ///< the part that is read
-  std::string class_pattern;      ///< see Index
+  int64_t volume = 0;             ///< index of the one among these parts that is read
+  std::string class_pattern;      ///< the path pattern by which folders became classes; else empty
 };
 
-/// Returns the attributes, groups and sites of `entries` of `files`, which have `frames` [entries] images each. The
-/// frames of a file that is in no group are a group.
+/// Returns the per-image attributes, groups and sites for `entries`, where entry i yields frames[i] images. The images
+/// of an entry without a group form a group of their own. `files` supplies the names of attributes and sites.
 Annotations annotations_of(const ImageFiles& files, std::span<const ImageFiles::Entry> entries,
                            const std::vector<int64_t>& frames);
 
-/// Returns a few lines, each after a line break, that count the `errors` of files by their cause, with an example.
+/// Summarizes `errors` for a message: one line for each frequent cause, with a count and an example. Each line begins
+/// with a line break.
 std::string errors_by_cause(const std::vector<SkippedFile>& errors);
 
-/// Returns a warning if groups are among both the `train` and the `test` ones, in which 0 is none.
+/// Returns a warning if a group, such as a patient, occurs in both splits. The sets hold group keys; 0 means no group.
 Findings shared_group_warnings(const std::set<uint64_t>& train, std::set<uint64_t> test);
 
 /// Creates the splits of a dataset from its image files, with one image per frame, and applies the window, size and

@@ -52,45 +52,57 @@ std::optional<size_t> split_column(const Table& table, const std::vector<size_t>
   if (const auto named = table.find({"split"})) return named;
   for (size_t column = 0; column < table.columns.size(); ++column) {
     std::set<std::string> values;
-    for (size_t i = 0; i < table.rows.size() && values.size() < 7; ++i) values.insert(table.rows[i][column]);
+    constexpr size_t kMaxSplits = 5;
+    // Stop as soon as there are too many values, even without the empty one.
+    for (size_t i = 0; i < table.rows.size() && values.size() <= kMaxSplits + 1; ++i)
+      values.insert(table.rows[i][column]);
     values.erase("");
     const auto held_out = std::ranges::count_if(values, is_held_out, split_word);
-    if (values.size() < 6 && held_out > 0 && held_out < std::ssize(values) &&
-        std::ranges::none_of(values, &std::string::empty, split_word) && std::ranges::count(files, column) == 0 &&
-        !is_among(table.columns[column], {"label", "group", "guessed_group"}))
-      return column;
+    const bool has_both_sides = held_out > 0 && held_out < std::ssize(values);
+    if (values.size() > kMaxSplits || !has_both_sides) continue;
+    const bool names_only_splits = std::ranges::none_of(values, &std::string::empty, split_word);
+    const bool has_other_role =
+        std::ranges::count(files, column) > 0 || is_among(table.columns[column], {"label", "group", "guessed_group"});
+    if (names_only_splits && !has_other_role) return column;
   }
   return std::nullopt;
 }
 
-/// Throws Error(kData) if many of the patients in the column `ids` have a name of their own in `column`. A number is a
-/// name only if it repeats the ID.
+/// Throws Error(kData) if `column` would identify patients, whose IDs are in the column `ids`. That is the case if at
+/// least 5 of its values, and more than one per 4 patients, each belong to a single patient. Lists do not count, and
+/// numbers only if they equal the ID.
 void check_against_ids(const Table& table, size_t column, size_t ids) {
   std::set<std::string> patients;
-  std::map<std::string, std::set<std::string>> owners;  // by name
+  std::map<std::string, std::set<std::string>> patients_by_name;
   for (const std::vector<std::string>& row : table.rows) {
     const std::string name = cell_value(row[column]), id = cell_value(row[ids]);
     if (name.empty() || id.empty()) continue;
     patients.insert(id);
-    if (name == id || (!is_numeric_class(name) && name.find_first_of("|[") == name.npos)) owners[name].insert(id);
+    if (name == id || (!is_numeric_class(name) && name.find_first_of("|[") == name.npos))
+      patients_by_name[name].insert(id);
   }
-  if (const auto own = std::ranges::count_if(owners, [](const auto& one) { return one.second.size() == 1; });
-      own >= 5 && 4 * own > std::ssize(patients))
+  const auto unique_names =
+      std::ranges::count_if(patients_by_name, [](const auto& entry) { return entry.second.size() == 1; });
+  if (unique_names >= 5 && 4 * unique_names > std::ssize(patients))
     fail(ErrorCode::kData,
          "the column \"{}\" of {} tells patients apart, as \"{}\" does; choose another, or if it holds classes, list "
          "them with --classes",
          table.columns[column], table.name, table.columns[ids]);
 }
 
-constexpr const char* kAttributeSuffix = "_attribute";  // of a column whose name has a meaning in an index
+constexpr const char* kAttributeSuffix = "_attribute";  // appended to an attribute with a reserved name, like "split"
 constexpr const char* kSharedGroup = "its group is in several splits";
 constexpr std::string_view kDicomGroup = "dicom-";  // precedes ImageHeader::patient, in hexadecimal
 
-/// Returns ImageFiles::Entry::group. Spellings of an ID are merged, which is the safe side for a split.
+/// Returns a hash of the row's group, or 0 if it has none. Different spellings of an ID, such as "007" and "7", get the
+/// same hash: for a split, merging two patients is safer than dividing one between training and test.
 uint64_t group_key(const IndexRow& row) {
-  if (uint64_t patient = 0; row.group.starts_with(kDicomGroup) && row.group.size() == kDicomGroup.size() + 16 &&
-                            !*std::from_chars(&row.group[kDicomGroup.size()], &row.group.back() + 1, patient, 16).ptr)
-    return patient;
+  // A group that read_dicom_patients() has written already is a hash, with 16 hexadecimal digits.
+  if (row.group.starts_with(kDicomGroup) && row.group.size() == kDicomGroup.size() + 16) {
+    uint64_t patient = 0;
+    const char* const end = std::from_chars(&row.group[kDicomGroup.size()], &row.group.back() + 1, patient, 16).ptr;
+    if (*end == '\0') return patient;
+  }
   const std::string key = name_key(cell_value(row.group.empty() ? row.guessed_group : row.group));
   return key.empty() ? 0 : checksum64(key.data(), key.size());
 }
@@ -121,15 +133,15 @@ class IndexPaths {
     return path;
   }
 
-  /// Returns what all paths to a file have in common. In a tree of links, files with equal contents may share a target,
-  /// so only the links to folders count there.
+  /// Returns a canonical path, to detect two paths that name the same file. With --follow-links or in a listed tree,
+  /// only links to folders are resolved, because distinct files with equal contents may link to one target.
   std::string identity(const std::string& path) const {
-    std::error_code is_member;  // of an archive
+    std::error_code error;  // is set for a member of an archive
     const fs::path file = tree_.prefix + path;
     const fs::path real = tree_.files.empty() && !follows_links_
-                              ? fs::canonical(file, is_member)
-                              : fs::canonical(file.parent_path() / ".", is_member) / file.filename();
-    return is_member || path.empty() ? path : real.string();
+                              ? fs::canonical(file, error)
+                              : fs::canonical(file.parent_path() / ".", error) / file.filename();
+    return error || path.empty() ? path : real.string();
   }
 
  private:
@@ -157,28 +169,29 @@ class IndexPaths {
   std::optional<FileFinder> finder_;
 };
 
-/// Returns the names under which index_text() writes the columns of attributes, by their original ones.
+/// Maps the name of each attribute column to the name that index_text() writes. Reserved names get kAttributeSuffix.
 std::map<std::string, std::string> attribute_columns(const Index& index) {
   const bool has_labels = index.has(&IndexRow::label);
   std::map<std::string, std::string> names;
   for (const IndexRow& row : index.rows)
     for (const auto& [name, cell] : row.attribute_cells) names.emplace(name, name);
-  for (auto& [name, written] : names)
-    if (const std::string key = name_key(name);
-        is_among(key, {"mask", "condition", "group", "split", "site", "root", "doubt"}) ||
-        (key == "label" && has_labels))
-      written += kAttributeSuffix;
+  for (auto& [name, written] : names) {
+    const std::string key = name_key(name);
+    const bool is_reserved = is_among(key, {"mask", "condition", "group", "split", "site", "root", "doubt"}) ||
+                             (key == "label" && has_labels);
+    if (is_reserved) written += kAttributeSuffix;
+  }
   return names;
 }
 
-/// Returns the first list of names in the column `name`; none if there is no such column.
+/// Parses the first non-empty JSON list of names in the column `name`. Returns no names if the column is missing.
 std::vector<std::string> listed_names(const Table& table, const char* name) {
   std::vector<std::string> names;
   const std::optional<size_t> column = table.find({name});
   for (size_t i = 0; column && names.empty() && i < table.rows.size(); ++i)
     if (const std::string& cell = table.rows[i][*column]; !cell_value(cell).empty()) {
       const nlohmann::json list = try_parse_json(cell);
-      if (!list.is_array() || !std::all_of(list.begin(), list.end(), [](const auto& one) { return one.is_string(); }))
+      if (!list.is_array() || !std::all_of(list.begin(), list.end(), [](const auto& item) { return item.is_string(); }))
         fail(ErrorCode::kData, "expected a JSON list of names in the column {} in {}; correct or remove it", name,
              table.place(i));
       names = list.get<std::vector<std::string>>();
@@ -186,15 +199,15 @@ std::vector<std::string> listed_names(const Table& table, const char* name) {
   return names;
 }
 
-/// Returns the classes of `index` as JSON if its labels alone would not give them, as for the folders NA and 0.5, or an
-/// empty one.
+/// Returns the class names as a JSON list if they could not be recovered from the label column alone, and else "". This
+/// happens for a class without images, and for names such as NA or 0.5 that would be read as missing or as numbers.
 std::string classes_to_keep(const Index& index) {
   std::set<std::string> labels;
   const std::vector<Lack> omissions = index.omissions();
   for (size_t i = 0; i < omissions.size(); ++i)
     if (omissions[i] == Lack::kNothing && !index.rows[i].label.empty()) labels.insert(index.rows[i].label);
-  const std::vector<std::string> sorted = sorted_class_names(labels),
-                                 &names = index.class_names.empty() ? sorted : index.class_names;
+  const std::vector<std::string> sorted = sorted_class_names(labels);
+  const std::vector<std::string>& names = index.class_names.empty() ? sorted : index.class_names;
   const auto is_plain = [](const std::string& name) {
     return cell_value(name) == name && name.find_first_of(".,;|[") == name.npos;
   };
@@ -253,15 +266,24 @@ Paths Index::files() const {
 
 std::vector<Lack> Index::omissions() const {
   std::vector<Lack> lacks(rows.size(), Lack::kNothing);
-  // A test split may lack a value altogether, unless it `is_essential`.
-  const auto require = [&](Lack lack, bool is_essential, const auto& has_it) {
-    bool some[2] = {};  // training, held-out
-    for (size_t i = 0; i < rows.size(); ++i)
-      some[is_held_out(rows[i].split)] |= lacks[i] == Lack::kNothing && has_it(rows[i]);
-    for (size_t i = 0; i < rows.size(); ++i)
-      if (lacks[i] == Lack::kNothing && !has_it(rows[i]) &&
-          (is_essential ? some[0] || some[1] : some[0] && some[is_held_out(rows[i].split)]))
-        lacks[i] = lack;
+  // Leaves out the rows that lack a value which other rows have. Unless the value `is_essential`, it is required only
+  // if training rows have it, and the held-out split may lack it altogether.
+  const auto require = [&](Lack lack, bool is_essential, const auto& has_value) {
+    bool in_training = false;
+    bool in_held_out = false;
+    for (size_t i = 0; i < rows.size(); ++i) {
+      if (lacks[i] != Lack::kNothing || !has_value(rows[i])) continue;
+      if (is_held_out(rows[i].split))
+        in_held_out = true;
+      else
+        in_training = true;
+    }
+    for (size_t i = 0; i < rows.size(); ++i) {
+      if (lacks[i] != Lack::kNothing || has_value(rows[i])) continue;
+      const bool in_own_split = is_held_out(rows[i].split) ? in_held_out : in_training;
+      const bool is_required = is_essential ? in_training || in_held_out : in_training && in_own_split;
+      if (is_required) lacks[i] = lack;
+    }
   };
   require(Lack::kSplit, false, [](const IndexRow& row) { return !row.split.empty(); });
   require(Lack::kMask, true, [](const IndexRow& row) { return !row.mask.empty(); });
@@ -287,17 +309,23 @@ std::string Index::layout_name() const {
 
 FileFinder::FileFinder(const std::vector<std::string>& paths, const std::string& table)
     : folder_("/" + spelled_path(table.substr(0, table.rfind('/') + 1))) {
+  // The scope is the first of these that has files: the folder named like the table, the table's folder, the whole
+  // tree.
   std::string scope = table.substr(0, table.rfind('.')) + "/";
   const auto is_below = [&](const std::string& path) { return path.starts_with(scope); };
   if (std::ranges::none_of(paths, is_below)) scope = table.substr(0, table.rfind('/') + 1);
   if (std::ranges::none_of(paths, is_below)) scope.clear();
   for (int32_t i = 0; i < std::ssize(paths); ++i) {
     if (!scope.empty() && !paths[i].starts_with(std::string_view(table).substr(0, table.rfind('/') + 1))) continue;
-    const auto add = [i](Found& found) { found.empty() || found.back() != i ? found.push_back(i) : void(); };
+    const auto add = [i](Found& found) {
+      if (found.empty() || found.back() != i) found.push_back(i);
+    };
     const std::string path = "/" + spelled_path(paths[i]);
+    // Register "/a/b/7.png" under its whole path and, inside the scope, also as "a/b/7.png", "b/7.png" and "7.png".
     for (size_t at = 0, slash = 0; slash != path.npos && (at == 0 || is_below(paths[i])); at = slash + 1) {
       const std::string stem(without_image_suffix(path.substr(at)));
-      add(files_[path.substr(at)]), add(files_[stem]);
+      add(files_[path.substr(at)]);
+      add(files_[stem]);
       slash = path.find('/', at);
       if (slash != path.npos && at > 0) add(folders_[name_key(path.substr(at, slash - at))]);
       if (is_numeric_class(stem)) add(files_["\n" + name_key(stem)]);
@@ -335,27 +363,28 @@ TableColumns::TableColumns(Table& table, const std::vector<size_t>& files, const
   split = split_column(table, files);
   choose_group(options, is_index);
   if (!options.site_column.empty()) site = table.require(options.site_column);
-  const size_t given = table.columns.size();  // Merging one-hot columns adds one.
+  const size_t original_columns = table.columns.size();  // Merging one-hot columns adds one.
   choose_label_and_attributes(table, label_name, options, is_index);
   // A column "group" that is read as something else is no guess at the patients.
   if (guessed_group && guessed_group == table.find({"group"}) && is_published(*guessed_group)) guessed_group.reset();
-  check_published_columns(given, options);
-  note_choices(given, options, is_index);
+  check_published_columns(original_columns, options);
+  note_choices(original_columns, options, is_index);
 }
 
 void TableColumns::choose_group(const ReadOptions& options, bool is_index) {
   guessed_group = table_.find({"guessed_group"});
-  const bool has_own_groups = is_index && fs::path(table_.name).stem() != "metadata";  // which is Hugging Face's
-  const std::optional<size_t> usual =
+  const bool has_own_groups = is_index && fs::path(table_.name).stem() != "metadata";  // not Hugging Face's table
+  const std::optional<size_t> patient_column =
       table_.find({has_own_groups ? "group" : "patient_id", "patient_id", "patientid", "patient", "subject_id"});
-  // In a dataset's own table, a group may be a visit or an arm of the study.
-  const std::optional<size_t> other = table_.find({table_.find({"file_name"}) ? "group" : "lesion_id", "lesion_id"});
+  // In a table that agon did not write, a column "group" may be a visit or an arm of the study, so it is only a guess.
+  const std::optional<size_t> possible_group_column =
+      table_.find({table_.find({"file_name"}) ? "group" : "lesion_id", "lesion_id"});
   if (!options.group_column.empty())
     group = table_.require(options.group_column);
-  else if (is_free(usual))
-    group = usual;
-  else if (is_free(other))
-    guessed_group = other;
+  else if (is_free(patient_column))
+    group = patient_column;
+  else if (is_free(possible_group_column))
+    guessed_group = possible_group_column;
   if (group && group == guessed_group)
     fail(ErrorCode::kUsage,
          "--group-column is guessed_group, but a guess is never a patient; if each value in {} is one person, rename "
@@ -389,13 +418,13 @@ void TableColumns::choose_label_and_attributes(Table& table, const std::string& 
   for (const size_t column : columns) attributes_.try_emplace(column, table, column);
 }
 
-void TableColumns::check_published_columns(size_t given, const ReadOptions& options) const {
-  for (size_t column = 0; column < given; ++column) {
+void TableColumns::check_published_columns(size_t original_columns, const ReadOptions& options) const {
+  for (size_t column = 0; column < original_columns; ++column) {
     if (!is_published(column)) continue;
     check_may_publish(column);
     const bool has_listed_classes = column == label && !options.classes.empty();
     if (has_listed_classes) continue;
-    for (size_t ids = 0; ids < given; ++ids)
+    for (size_t ids = 0; ids < original_columns; ++ids)
       if (names_patients(table_.columns[ids])) check_against_ids(table_, column, ids);
   }
 }
@@ -408,12 +437,12 @@ std::vector<std::string> TableColumns::unused_columns() const {
   return unused;
 }
 
-void TableColumns::note_choices(size_t given, const ReadOptions& options, bool is_index) {
+void TableColumns::note_choices(size_t original_columns, const ReadOptions& options, bool is_index) {
   const std::string file = "in " + fs::path(table_.name).filename().string();  // It may be named after a patient.
   const auto note = [&](const std::string& text, const std::string& detail = {}) {
     findings.push_back({Finding::kLayout, text, detail});
   };
-  if (label && *label < given && (!is_index || table_.columns[*label] != "label"))
+  if (label && *label < original_columns && (!is_index || table_.columns[*label] != "label"))
     note("The labels are from column " + table_.columns[*label], file);
 
   std::vector<std::string> used;
@@ -421,7 +450,7 @@ void TableColumns::note_choices(size_t given, const ReadOptions& options, bool i
     used.push_back(table_.columns[column] + (attribute.blanks_mean_no() ? " (a blank means no)" : ""));
   if (!used.empty()) note(fmt::format("The attributes are from {:.300}", format_list(used)), file);
 
-  const bool has_merged_columns = given != table_.columns.size();
+  const bool has_merged_columns = original_columns != table_.columns.size();
   const std::vector<std::string> unused = has_merged_columns ? std::vector<std::string>() : unused_columns();
   const bool groups_are_patients = group && names_patients(table_.columns[*group]);
   if (const auto patient = std::ranges::find_if(unused, names_patients);
@@ -449,29 +478,32 @@ bool TableColumns::is_free(std::optional<size_t> column) const {
 }
 
 std::vector<size_t> TableColumns::choose_label(Table& table, const std::string& name, bool may_guess) {
-  std::vector<size_t> hot;
-  if (name == "none") return hot;
+  std::vector<size_t> listed_columns;
+  if (name == "none") return listed_columns;
   if (!name.empty()) {
     label = table.find({name});
-    if (label) return hot;
+    if (label) return listed_columns;
   }
-  for (const std::string& one : split_list(name)) hot.push_back(table.require(one));
+  for (const std::string& column_name : split_list(name)) listed_columns.push_back(table.require(column_name));
   if (name.empty()) {
-    std::vector<size_t> named;
+    std::vector<size_t> ending_in_label;
     for (size_t column = 0; column < table.columns.size(); ++column)
       if (const std::string key = name_key(table.columns[column]); key.ends_with(" label") || key.ends_with(" labels"))
-        named.push_back(column);
+        ending_in_label.push_back(column);
     label = table.find({"label", "labels", "class", "class_name", "category", "target", "diagnosis", "dx"});
-    if (!is_free(label) && named.size() == 1) label = named[0];
-    if (!is_free(label) && may_guess && table.columns.size() == 2 &&
+    if (!is_free(label) && ending_in_label.size() == 1) label = ending_in_label[0];
+    // A table of two columns, without a header or with "label" in its name, has the labels beside the files.
+    const bool may_be_label_list = !is_free(label) && may_guess && table.columns.size() == 2;
+    if (may_be_label_list &&
         (table.columns[0] == "1" || ascii_lower(fs::path(table.name).filename().string()).find("label") != name.npos))
       label = 1 - files_[0];
     if (!is_free(label)) label.reset();
-    if (label || !may_guess || std::ranges::any_of(table.columns, [](auto& one) { return one.find('=') != one.npos; }))
-      return hot;
+    // Columns such as "sex=female" are encoded attributes, and must not be merged into a label.
+    const auto is_encoded_attribute = [](const std::string& column) { return column.find('=') != column.npos; };
+    if (label || !may_guess || std::ranges::any_of(table.columns, is_encoded_attribute)) return listed_columns;
   }
-  const std::optional<std::string> note = merge_one_hot_columns(table, files_[0], hot);
-  if (!note) return hot;
+  const std::optional<std::string> note = merge_one_hot_columns(table, files_[0], listed_columns);
+  if (!note) return listed_columns;
   label = table.columns.size() - 1;
   findings.push_back({Finding::kLayout, *note});
   return {};
@@ -491,7 +523,8 @@ void TableColumns::check_may_publish(size_t column) const {
 IndexRow TableColumns::read(size_t i) const try {
   const std::vector<std::string>& cells = table_.rows[i];
   const auto value = [&](std::optional<size_t> column) { return column ? cell_value(cells[*column]) : ""; };
-  for (size_t column = 0; column < cells.size(); ++column)  // Such a cell may have swallowed whole rows.
+  // A line break in a cell suggests that an unbalanced quote has swallowed the following rows.
+  for (size_t column = 0; column < cells.size(); ++column)
     if (is_published(column) && cells[column].find_first_of("\r\n") != std::string::npos)
       fail(ErrorCode::kData, "expected one line in the column {} of row {}, found several; look for a stray quote",
            table_.columns[column], table_.numbers[i]);
@@ -706,11 +739,11 @@ Index parse_index(Table table, FileTree tree, const ReadOptions& options) {
     if (has_unknown_split)
       fail(ErrorCode::kData, "expected the split train, val or test in {}, found \"{:.100}\"", table.place(i),
            cells[*columns.split]);
-    // A dataset whose own splits share patients gets a warning instead.
+    // A patient in two splits is an error, unless mark_doubtful_rows() has marked the row; that gives only a warning.
     const bool may_span_splits = reserved.doubt && cells[*reserved.doubt] == kSharedGroup;
     if (!row.group.empty() && !row.split.empty() && !may_span_splits) {
       const auto& [first, split] = groups.try_emplace(group_key(row), i, row.split).first->second;
-      if (split.substr(0, 2) != row.split.substr(0, 2))
+      if (split.substr(0, 2) != row.split.substr(0, 2))  // Two letters equate spellings such as "val" and "validation".
         fail(ErrorCode::kData, "the group \"{}\" is in the split {} in row {}, but in {} in {}; move it to one split",
              cells[*columns.group], split, table.numbers[first], row.split, table.place(i));
     }
@@ -733,7 +766,9 @@ void read_dicom_patients(Index& index) {
       if (error.code() != ErrorCode::kData) throw;
     }
   });
-  if (const std::set distinct(patients.begin(), patients.end()); distinct.size() - distinct.count(0) == 1)
+  const std::set distinct(patients.begin(), patients.end());
+  const size_t known_patients = distinct.size() - distinct.count(0);  // 0 stands for a file without a PatientID.
+  if (known_patients == 1)
     return index.findings.push_back({Finding::kLayout,
                                      "The files have only one PatientID, which may be a placeholder; to keep patients "
                                      "together, name them in a column group"});
@@ -749,15 +784,18 @@ void mark_doubtful_rows(Index& index) {
   for (const IndexRow& row : index.rows)
     if (!row.group.empty() && !row.split.empty()) splits[group_key(row)].insert(row.split.substr(0, 2));
   const std::vector<Lack> omissions = index.omissions();
-  for (size_t i = 0; i < index.rows.size(); ++i)
-    if (IndexRow& row = index.rows[i]; splits[group_key(row)].size() > 1)
+  for (size_t i = 0; i < index.rows.size(); ++i) {
+    IndexRow& row = index.rows[i];
+    if (splits[group_key(row)].size() > 1)
       row.doubt = kSharedGroup;
     else if (row.doubt.empty())
       row.doubt = lack_text(omissions[i]);
+  }
 }
 
 std::string index_text(const Index& index, const std::string& folder, const std::string& root) {
   std::vector<std::string> lines(index.rows.size() + 1);
+  // Appends a column with the cells cell_of(row), unless all of them are empty.
   const auto add_column = [&](const std::string& name, const auto& cell_of) {
     const auto append = [](std::string& line, const std::string& cell) {
       line += (line.empty() ? "" : ",") + csv_cell(cell);
@@ -767,7 +805,9 @@ std::string index_text(const Index& index, const std::string& folder, const std:
     for (size_t i = 0; i < index.rows.size(); ++i) append(lines[i + 1], cell_of(index.rows[i]));
   };
   const auto path = [&](const std::string& file) {
-    return file.empty() ? file : ((folder + file).starts_with(' ') ? "./" : "") + folder + file;
+    if (file.empty()) return file;
+    const char* const guard = (folder + file).starts_with(' ') ? "./" : "";  // Reading trims leading spaces.
+    return guard + folder + file;
   };
   add_column("file_name", [&](const IndexRow& row) { return path(row.file); });
   size_t contrasts = 0;
@@ -793,6 +833,7 @@ std::string index_text(const Index& index, const std::string& folder, const std:
   for (const auto& [name, written] : attribute_columns(index)) attributes.push_back(name);
   add_column(kAttributesColumn,
              [text = attributes.empty() ? "" : json_text(attributes)](const IndexRow&) { return text; });
+  // A long list of classes is written only in the first row.
   add_column(kClassesColumn, [&, text = classes_to_keep(index)](const IndexRow& row) {
     return &row == index.rows.data() || text.size() < 100 ? text : "";
   });
@@ -839,7 +880,7 @@ std::vector<std::string> ordered_index_classes(const Index& index, const NamesIn
   return sorted_class_names(labels);
 }
 
-/// Converts `row` to an entry of `files`, with `prefix` before each path. `numbers` are those of the classes.
+/// Converts `row` to an entry of `files`, with `prefix` before each path. `numbers` maps class names to labels.
 ImageFiles::Entry entry_of_row(IndexRow row, const std::string& prefix, const ImageFiles& files,
                                const std::map<std::string, int32_t>& numbers) {
   ImageFiles::Entry entry{};
@@ -872,7 +913,8 @@ void note_uneven_rows(ImageFiles& files, const NamesInRows& names, int64_t ungro
                                : "The test split's labels are not used, as the training split has none"});
 }
 
-/// Moves the reader of `tree` into `files`. It then takes whole names, and throws the errors found while listing.
+/// Moves tree.read into files.read, which takes paths that include tree.prefix. Reading a file for which the listing
+/// has recorded an error, such as a broken link, throws that error.
 void hand_over_reader(FileTree& tree, ImageFiles& files) {
   std::map<std::string, std::string> errors;
   for (const FileTree::File& file : tree.files)
@@ -887,8 +929,10 @@ void hand_over_reader(FileTree& tree, ImageFiles& files) {
 
 ImageFiles image_files_of(Index index, const ReadOptions& options) {
   FileTree& tree = index.tree;
-  ReadingReport::add(tree.name, warnings_among(index.findings));       // They may explain an error below.
-  if (std::ranges::all_of(index.rows, is_held_out, &IndexRow::split))  // such as the table of --unseen
+  // Report the warnings first, because they may explain an error that is thrown below.
+  ReadingReport::add(tree.name, warnings_among(index.findings));
+  // A table with only held-out rows, such as one passed to --unseen, is read as a dataset without splits.
+  if (std::ranges::all_of(index.rows, is_held_out, &IndexRow::split))
     for (IndexRow& row : index.rows) row.split.clear();
   index.findings.insert(index.findings.begin(), {Finding::kLayoutName, "Layout: " + index.layout_name()});
   const std::vector<Lack> omissions = index.omissions();
@@ -918,7 +962,8 @@ ImageFiles image_files_of(Index index, const ReadOptions& options) {
   if (files.train.empty())
     fail(ErrorCode::kData, "none of the images in {} is left for training{}", tree.name,
          files.skipped.empty() ? "" : "; the last one is " + files.skipped.back().reason);
-  for (const std::string& path : index.unreadable) {  // reported with the other bad files
+  // Unreadable files get a placeholder entry, so that decoding reports them together with the other bad files.
+  for (const std::string& path : index.unreadable) {
     files.train.push_back(files.train.front());
     files.train.back().name = tree.prefix + path;
   }

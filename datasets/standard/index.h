@@ -14,7 +14,7 @@
 
 namespace agon {
 
-/// Name the columns in which an index keeps its list of classes, and which of its columns are attributes, as JSON.
+/// Name the columns in which an index stores two JSON lists: its class names, and its attribute columns.
 inline constexpr const char *kClassesColumn = "agon_classes", *kAttributesColumn = "agon_attributes";
 
 /// Returns the reason for leaving out a file, such as "without a label".
@@ -29,7 +29,7 @@ struct IndexRow {
   std::string split;                                       ///< a split_word()
   std::vector<std::string> contrasts;                      ///< paths of its further channels
   std::optional<std::map<std::string, float>> attributes;  ///< by name; those that are missing are 0
-  std::map<std::string, std::string> attribute_cells;      ///< from which they were read, by column
+  std::map<std::string, std::string> attribute_cells;      ///< the original text of the attributes, by column name
   std::string doubt;                                       ///< why a person should check this row
 
   bool operator==(const IndexRow&) const = default;
@@ -44,16 +44,16 @@ struct Index {
   std::vector<std::string> class_names;  ///< in order, if the source lists them
   Findings findings;
   Paths other_files;               ///< files that are no images, and of which no step has made use yet
-  Paths unreadable;                ///< files and folders that may be or hold images
-  Paths doubts;                    ///< why a convention must not be used unless a person confirms it
-  Paths flaws;                     ///< a sentence on each file that lacks its partner, or has contradictory rows
-  std::set<Layout::Kind> layouts;  ///< other than masks, conditions and splits, which the rows show
-  std::string class_pattern;       ///< of the convention that has made folders the classes; else empty
-  bool groups_are_given = false;   ///< by a person, so that they override DICOM's PatientID
+  Paths unreadable;                ///< files and folders that cannot be read, but may be or hold images
+  Paths doubts;                    ///< messages on why the detected layout may be wrong; any of them stops the command
+  Paths flaws;                     ///< a message for each file that lacks its partner, or has contradictory rows
+  std::set<Layout::Kind> layouts;  ///< how the rows were made; masks, conditions and splits show in the rows instead
+  std::string class_pattern;       ///< the path pattern by which folders became classes; else empty
+  bool groups_are_given = false;   ///< the user has stated the groups, so they override DICOM's PatientID
 
   /// Returns the image of each row.
   Paths files() const;
-  /// Returns for each row what it lacks, for which it is left out.
+  /// Returns for each row the missing value, such as a label, for which it is left out; Lack::kNothing if it is kept.
   std::vector<Lack> omissions() const;
   /// Returns true if any row has a value in `column`.
   bool has(std::string IndexRow::*column) const { return !std::ranges::all_of(rows, &std::string::empty, column); }
@@ -70,8 +70,8 @@ class FileFinder {
  public:
   using Found = std::vector<int32_t>;  ///< indices into the paths
 
-  /// `table` is the table's path among the sorted `paths`. The cells of train.csv are looked up in train/ if that
-  /// exists, and else below the table's folder.
+  /// Indexes the sorted `paths` for the cells of the table at the path `table`. For a table train.csv, files are looked
+  /// up in the folder train/ if that exists, and else below the table's folder.
   FileFinder(const std::vector<std::string>& paths, const std::string& table);
 
   /// Returns the file with exactly this path from the table's folder, in any Unicode form or Windows-1252.
@@ -82,15 +82,17 @@ class FileFinder {
   Found folder(const std::string& cell) const;
 
  private:
-  std::string folder_;                                      // the table's, between slashes
-  std::unordered_map<std::string, Found> files_, folders_;  // A whole path has a leading slash.
+  std::string folder_;  // the table's folder, with a leading and a trailing slash
+  // Indices by key. The keys of `files_` are "/" + a whole path, the end of a path, or "\n" + an unpadded number.
+  std::unordered_map<std::string, Found> files_, folders_;
 };
 
 /// Takes the label, group, site, split and attributes of a row from the cells of a table.
 class TableColumns {
  public:
-  /// Chooses the columns: `label`, those that `options` name, and those with a fixed name. Unless `is_index`, may also
-  /// guess the label, and add a column. Throws Error(kData) if a named one is missing, or is an identifier.
+  /// Chooses the columns to read: the one called `label`, those that `options` name, and those with a standard name.
+  /// `files` lists the columns that hold paths. Unless `is_index`, may guess the label column. May append a column that
+  /// merges one-hot columns. Throws Error(kData) if a named column is missing, or identifies patients.
   TableColumns(Table& table, const std::vector<size_t>& files, const std::string& label, const ReadOptions& options,
                bool is_index);
 
@@ -107,26 +109,29 @@ class TableColumns {
   /// Sets `label`, `replaces_labels` and the attributes. A label column of numbers or lists becomes an attribute.
   void choose_label_and_attributes(Table& table, const std::string& label_name, const ReadOptions& options,
                                    bool is_index);
-  /// Sets `label`. Returns the columns that `name` lists, if they are not one-hot.
+  /// Sets `label` to the column `name`, or to a likely column if `name` is empty. Several one-hot columns are merged
+  /// into a new label column. If `name` lists columns that are not one-hot, returns them, to be read as attributes.
   std::vector<size_t> choose_label(Table& table, const std::string& name, bool may_guess);
+  /// Returns true if `column` exists and does not already hold files, groups, sites or splits.
   bool is_free(std::optional<size_t> column) const;
   /// Throws Error(kData) if the values of `column` must not become the names of classes, attributes or sites.
   void check_may_publish(size_t column) const;
   /// Returns true if `column` gives the classes, the sites or an attribute, whose names others get to see.
   bool is_published(size_t column) const;
-  /// Throws Error(kData) if a published column among the first `given` ones identifies patients or files.
-  void check_published_columns(size_t given, const ReadOptions& options) const;
+  /// Throws Error(kData) if a published column among the first `original_columns` identifies patients or files.
+  void check_published_columns(size_t original_columns, const ReadOptions& options) const;
   /// Returns the names of the columns that are not read.
   std::vector<std::string> unused_columns() const;
-  /// Adds findings that say which columns are read, and which are not. The file itself has `given` columns.
-  void note_choices(size_t given, const ReadOptions& options, bool is_index);
+  /// Adds findings that say which columns are read, and which are not. Merged columns follow the `original_columns`.
+  void note_choices(size_t original_columns, const ReadOptions& options, bool is_index);
 
   const Table& table_;
   const std::vector<size_t> files_;
   std::map<size_t, AttributeColumn> attributes_;  // by column
 };
 
-/// Returns `text` as a site's name, which must be a visible file name. Escapes like a URL.
+/// Converts `text` to a site name that is usable as a file name, by percent-encoding slashes, control characters and a
+/// leading dot.
 std::string site_name(const std::string& text);
 
 /// Returns true if `path` is a file that is named like a table.

@@ -59,15 +59,16 @@ std::string_view beginning_of(const std::string& file) {
   return stem.substr(0, stem.find_first_of(kDigits));
 }
 
-/// Divides `files` by the part of their names that `part_of` returns, if this gives up to `max_kinds` kinds of which
-/// one is otherwise named like another, as 1_real.png is like 1_mean.png. Rare parts count as none. Else returns
-/// nothing.
+/// Groups `files` by the part of their names that `part_of` returns, such as "_real" and "_mean" for 1_real.png and
+/// 1_mean.png. Files whose part is rare go into the group "". Returns an empty map unless there are 2 to `max_kinds`
+/// groups, and many files have a partner whose name differs only in that part.
 PathsByKey partners_by(const Paths& files, std::string_view (*part_of)(const std::string&), size_t max_kinds) {
   PathsByKey kinds;
-  for (auto& [part, alike] : grouped_by(files, part_of))
-    std::ranges::move(alike,
-                      std::back_inserter(kinds[alike.size() >= 3 && 12 * alike.size() >= files.size() ? part : ""]));
-  std::unordered_set<std::string> rests;
+  for (auto& [part, alike] : grouped_by(files, part_of)) {
+    const bool is_frequent = alike.size() >= 3 && 12 * alike.size() >= files.size();
+    std::ranges::move(alike, std::back_inserter(kinds[is_frequent ? part : ""]));
+  }
+  std::unordered_set<std::string> rests;  // the paths without that part, which are equal for partners
   for (const auto& [part, alike] : kinds)
     for (const std::string& file : alike) {
       const size_t at = part.empty() ? 0 : part_of(file).data() - file.data();
@@ -96,7 +97,8 @@ bool differ_in_suffix(const Paths& files) {
   return 10 * (files.size() - stems.size()) > files.size();
 }
 
-/// Returns `files` with the text that all their names begin and end with, without the numbers next to the rest.
+/// Returns a FileKind for `files`, with the prefix, the ending and the file suffix that all their names share. Prefix
+/// and ending are cut back to whole words, so img_001_a.png and img_002_a.png give "img_", "_a" and ".png".
 FileKind with_common_text(const std::string& folder, Paths files) {
   auto [beginning, suffix] = stem_and_suffix(files[0]);
   std::string_view ending = beginning;
@@ -108,6 +110,7 @@ FileKind with_common_text(const std::string& folder, Paths files) {
     if (own_suffix != suffix) suffix = {};
     shortest = std::min(shortest, stem.size());
   }
+  // Digits next to the varying part belong to the same number, even if all files share them.
   beginning = beginning.substr(0, beginning.find_first_of("0123456789(["));
   ending.remove_prefix(std::min(ending.find_first_not_of("0123456789)]"), ending.size()));
   if (!has_digit(ending))
@@ -123,7 +126,7 @@ FileKind with_common_text(const std::string& folder, Paths files) {
   return kind;
 }
 
-/// Folds a list of paths into patterns, folder by folder.
+/// Summarizes a list of paths as a few patterns, by merging similar sibling folders level by level.
 class TreeFolder {
  public:
   /// Up to `max_siblings` folders beside each other keep their names, and the folders below `max_depth` become **.
@@ -142,6 +145,7 @@ class TreeFolder {
     return path.find('/') == path.npos ? std::string_view() : path.substr(0, path.find('/'));
   }
 
+  /// Adds the kinds of `files`, whose first `level` folders `pattern` describes. Recurses into each merged subfolder.
   void fold(const Paths& files, size_t level, const std::string& pattern) {
     PathsByKey folders = grouped_by(files, [&](const std::string& file) { return folder_at(file, level); });
     if (level == max_depth_ && folders.size() > folders.count("")) return fold_names(files, pattern + "**/");
@@ -155,7 +159,8 @@ class TreeFolder {
     for (const auto& [name, below] : merged) fold(below, level + 1, pattern + name + "/");
   }
 
-  /// Moves each set of at least `fewest` folders with the same key, unless that is empty, to `merged`.
+  /// Groups `folders` by key_of(name), and moves the files of each group with at least `fewest` folders to
+  /// merged[pattern_of(key, names)]. Folders with an empty key stay.
   static void merge(PathsByKey& folders, PathsByKey& merged, size_t fewest, const auto& key_of,
                     const auto& pattern_of) {
     PathsByKey names;
@@ -236,7 +241,8 @@ class TreeFolder {
   const size_t max_siblings_, max_depth_;
 };
 
-/// Returns the kinds of `files`, the largest first. Folders keep their names as far as `lines` kinds hold most files.
+/// Groups `files` by path pattern, the largest group first. Tries coarser and coarser patterns until the first `lines`
+/// groups cover 95% of the files.
 std::vector<FileKind> fold_paths(const Paths& files, bool are_images, size_t lines) {
   std::vector<FileKind> kinds;
   for (const auto& [max_siblings, max_depth] : {std::pair{6, 99}, {2, 99}, {6, 3}, {6, 2}, {6, 1}, {2, 1}}) {
@@ -248,19 +254,21 @@ std::vector<FileKind> fold_paths(const Paths& files, bool are_images, size_t lin
   return kinds;
 }
 
-/// Leaves to the wildcard what the names of several kinds have in common, so that it is equal for two files of a pair.
+/// Drops a prefix or an ending from the patterns if all kinds share it. The * then covers that text, and so matches the
+/// same text in both files of a pair.
 void drop_shared_text(std::vector<FileKind>& kinds) {
-  const std::vector<FileKind> given = kinds;
+  const std::vector<FileKind> original = kinds;
   for (size_t i = 0; i < kinds.size(); ++i) {
     const auto is_in_all = [&](const auto& has_text) {
-      return std::ranges::all_of(given, [&](const FileKind& kind) { return has_text(stem_of(kind.files[0])); });
+      return std::ranges::all_of(original, [&](const FileKind& kind) { return has_text(stem_of(kind.files[0])); });
     };
-    if (is_in_all([&](std::string_view stem) { return stem.starts_with(given[i].beginning); })) kinds[i].beginning = "";
-    if (is_in_all([&](std::string_view stem) { return stem.ends_with(given[i].ending); })) kinds[i].ending = "";
+    if (is_in_all([&](std::string_view stem) { return stem.starts_with(original[i].beginning); }))
+      kinds[i].beginning = "";
+    if (is_in_all([&](std::string_view stem) { return stem.ends_with(original[i].ending); })) kinds[i].ending = "";
   }
 }
 
-/// Returns the pattern of `kind`, with an exception for each of `all` kinds that it would match too.
+/// Returns the pattern of `kind`, with a "|!" exclusion for each narrower kind in `all` whose files it would match too.
 std::string exact_pattern(const FileKind& kind, const std::vector<FileKind>& all) {
   const auto matches = [](const FileKind& one, const FileKind& other) {
     return PathPattern(one.pattern()).match(other.files[0]).has_value();
@@ -298,8 +306,8 @@ std::string image_text(const FileTree& tree, const Paths& files) {
                      are_side_by_side(tree, files) ? ", two images side by side (see --paired)" : "");
 }
 
-/// Returns what tells the reader most about the names of the images of `kind`: the few texts that they begin with, or
-/// else an example; nothing if the pattern says it all.
+/// Returns example names to append to the description of `kind`: one for each prefix, such as cat.1.jpg and dog.1.jpg,
+/// or else a single one. Returns "" if the pattern already shows what the names look like.
 std::string examples_text(const FileKind& kind) {
   constexpr size_t kShown = 5;
   const std::string& example = kind.files[kind.files.size() / 2];

@@ -5,13 +5,13 @@
 
 namespace agon {
 
-/// Returns a row for each image of `tree`, or for each file with a `suffix`. Without options.images, Index::doubts says
-/// why the rows must not be used unseen. Throws Error(kData) if there are no images, if a pattern matches none or is
-/// ambiguous, or if a table or column that `options` name is missing.
+/// Builds an index with a row for each image of `tree`, or for each file that ends in `suffix` if that is given. If the
+/// layout had to be guessed, Index::doubts lists the reasons to distrust it. Throws Error(kData) if there are no
+/// images, if a pattern matches none or is ambiguous, or if a table or column that `options` name is missing.
 Index make_index(FileTree tree, const ReadOptions& options, std::string_view suffix = {});
 
-/// Lists the files of the table at `path`, or those that make_index() finds in a folder or an archive. Throws
-/// Error(kData), showing what the folder holds, if the index has doubts, and a DoubtError if it has flaws.
+/// Lists the image files of the table, folder or archive at `path`. Throws Error(kData), showing what the folder holds,
+/// if its layout is uncertain, and a DoubtError if some files lack their mask or other partner.
 ImageFiles list_image_files(const std::filesystem::path& path, const ReadOptions& options,
                             std::string_view suffix = {});
 

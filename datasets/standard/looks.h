@@ -7,10 +7,11 @@
 
 namespace agon {
 
-/// Lists what a file looks like. kPlain is nearly flat or black and white, like a soft mask, but also like a drawing.
+/// Classifies a file by its pixels. kBlank has a single value. kPlain is nearly flat or black and white, and may be a
+/// soft mask or a drawing.
 enum class Look { kUnknown, kPhoto, kPlain, kBlank, kMask };
 
-/// Returns a sample of up to `count` of `paths`, by what they look like.
+/// Decodes up to `count` files, spread over `paths`, and returns their paths grouped by Look.
 std::map<Look, Paths> sample_looks(const FileTree& tree, const Paths& paths, size_t count);
 
 /// Returns true if most of `paths` look like photos or scans, and not like masks.

@@ -21,26 +21,31 @@ size_t find_unescaped(std::string_view text, char wanted) {
 /// Splits `text` at each `separator` that no backslash escapes.
 Words split_unescaped(std::string_view text, char separator) {
   Words parts;
-  for (size_t end; (end = find_unescaped(text, separator)) != text.npos; text.remove_prefix(end + 1))
+  for (size_t end = find_unescaped(text, separator); end != text.npos; end = find_unescaped(text, separator)) {
     parts.push_back(text.substr(0, end));
+    text.remove_prefix(end + 1);
+  }
   parts.push_back(text);
   return parts;
 }
 
 std::string without_escapes(std::string_view text) {
   std::string plain;
-  for (size_t at = 0; at < text.size(); ++at) plain += text[text[at] == '\\' && at + 1 < text.size() ? ++at : at];
+  for (size_t at = 0; at < text.size(); ++at) {
+    if (text[at] == '\\' && at + 1 < text.size()) ++at;
+    plain += text[at];
+  }
   return plain;
 }
 
-/// Returns the split for which `names[index]` stands in {split=a,b}. If none of the names is that of a training split,
-/// the first one is.
+/// Returns the split for which `names[index]` stands in {split=a,b}. If no name means training, the first name stands
+/// for "train". Other unknown names stand for "test".
 std::string listed_split(const std::vector<std::string>& names, size_t index) {
-  const std::string own = split_word(names[index]);
+  const std::string named_split = split_word(names[index]);
   const bool names_training =
       std::ranges::any_of(names, [](const std::string& name) { return split_word(name).starts_with("train"); });
-  if (index == 0 && !names_training && (names.size() > 1 || own.empty())) return "train";
-  return own.empty() ? "test" : own;
+  if (index == 0 && !names_training && (names.size() > 1 || named_split.empty())) return "train";
+  return named_split.empty() ? "test" : named_split;
 }
 
 }  // namespace
@@ -54,7 +59,7 @@ class PathPattern::Search {
   std::optional<Match> rival;  ///< a further match with other values
 
  private:
-  /// Matches the tokens from `next` on against the path from `at` on.
+  /// Matches tokens_[next...] against path_[at...] recursively, and records complete matches in `first` and `rival`.
   void extend(size_t next, size_t at) {
     constexpr int64_t kMaxSteps = 200'000;
     if (++steps_ > kMaxSteps)
@@ -71,6 +76,7 @@ class PathPattern::Search {
       if (path_.substr(at).starts_with(token.texts[index])) take_listed(next, at, index);
     if (!token.texts.empty()) return;
 
+    // A wildcard or a free placeholder: try every length. Only ** may cross a slash.
     const size_t last = token.kind == Token::kFolders ? path_.size() : std::min(path_.find('/', at), path_.size());
     for (size_t end = at; end <= last; ++end) {
       if (!may_start_at(next + 1, end)) continue;
@@ -93,7 +99,8 @@ class PathPattern::Search {
   /// Returns the value of a placeholder that covers [at, end) of the path; empty if it cannot.
   std::string value_of(const Token& token, size_t at, size_t end) const {
     const std::string_view text = path_.substr(at, end - at);
-    const std::string_view before = path_.substr(at - (at > 0), at > 0), after = path_.substr(end, 1);
+    const std::string_view before = at > 0 ? path_.substr(at - 1, 1) : std::string_view();
+    const std::string_view after = path_.substr(end, 1);
     if (token.is_number && (!is_digits(text) || has_digit(before) || has_digit(after))) return {};
     if (token.placeholder != kSplit) return std::string(text);
     const bool is_whole_folder = (at == 0 || before == "/") && after == "/";
@@ -105,21 +112,24 @@ class PathPattern::Search {
     return is_whole_folder ? split_of_folder(text) : split_of_word(text);
   }
 
+  /// Consumes the text number `index` of token `next`, which occurs in the path at `at`, and continues the search.
   void take_listed(size_t next, size_t at, size_t index) {
     const Token& token = tokens_[next];
     const std::string& text = token.texts[index];
     current_.literals += text.size();
     if (token.kind == Token::kText)
       extend(next + 1, at + text.size());
+    else if (token.placeholder == kSplit)
+      take_value(next, at + text.size(), listed_split(token.texts, index));
+    else if (token.placeholder == kChannel)
+      take_value(next, at + text.size(), std::to_string(index));
     else
-      take_value(next, at + text.size(),
-                 token.placeholder == kSplit     ? listed_split(token.texts, index)
-                 : token.placeholder == kChannel ? std::to_string(index)
-                                                 : text);
+      take_value(next, at + text.size(), text);
     current_.literals -= text.size();
   }
 
-  /// Goes on at `end` with `value`, unless the same placeholder has another one earlier in the path.
+  /// Assigns `value` to the placeholder of token `next`, and continues the search at position `end` of the path. A
+  /// placeholder that occurs twice must have the same value both times.
   void take_value(size_t next, size_t end, const std::string& value) {
     std::string& slot = current_.values[tokens_[next].placeholder];
     if (value.empty() || (!slot.empty() && slot != value)) return;
@@ -140,6 +150,7 @@ PathPattern::PathPattern(const std::string& text) : text_(normalized_name(as_utf
   if (included_.empty()) add_alternative("**");
 }
 
+/// Tokenizes one of the "|"-separated alternatives of the pattern, and appends it to included_ or excluded_.
 void PathPattern::add_alternative(std::string_view text) {
   constexpr size_t kMaxTokens = 100;
   const bool is_excluded = text.starts_with('!');
@@ -170,6 +181,7 @@ void PathPattern::add_alternative(std::string_view text) {
   if (tokens.size() > kMaxTokens) fail(ErrorCode::kUsage, "expected at most {} parts in a path pattern", kMaxTokens);
 }
 
+/// Parses the text between a pair of braces: a choice such as "a,b", or a placeholder such as "id:d" or "class=a,b".
 PathPattern::Token PathPattern::parse_braces(std::string_view inside) const {
   const auto texts_of = [](std::string_view list) {
     std::vector<std::string> texts;
@@ -208,11 +220,12 @@ std::optional<PathPattern::Match> PathPattern::match(const std::string& path) co
     Search found = search(tokens);
     if (!found.first) continue;
     if (!found.rival) return std::move(found.first);
-    const auto [one, other] = std::ranges::mismatch(found.first->values, found.rival->values);
+    const auto [first_value, rival_value] = std::ranges::mismatch(found.first->values, found.rival->values);
     fail(ErrorCode::kData,
          "the pattern {0} is ambiguous: in {1}, {{{2}}} may be \"{3}\" or \"{4}\"; spell out more of the name, write "
          "{{id:d}} for a number, or list the values as in {{{2}=a,b}}",
-         shell_quote(text_), path, kPlaceholderNames[one - found.first->values.begin()], *one, *other);
+         shell_quote(text_), path, kPlaceholderNames[first_value - found.first->values.begin()], *first_value,
+         *rival_value);
   }
   return {};
 }
@@ -225,7 +238,9 @@ bool PathPattern::has(Placeholder placeholder) const {
 }
 
 size_t PathPattern::wildcards() const {
-  const auto is_wildcard = [](const Token& one) { return one.kind == Token::kWildcard || one.kind == Token::kFolders; };
+  const auto is_wildcard = [](const Token& token) {
+    return token.kind == Token::kWildcard || token.kind == Token::kFolders;
+  };
   size_t fewest = SIZE_MAX;
   for (const Tokens& tokens : included_) fewest = std::min<size_t>(fewest, std::ranges::count_if(tokens, is_wildcard));
   return fewest;

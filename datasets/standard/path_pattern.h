@@ -24,7 +24,8 @@ class PathPattern {
 
   /// Holds what a pattern has read from one path.
   struct Match {
-    /// By Placeholder; empty if the pattern lacks it. A split is a split_word(), and a listed channel is its position.
+    /// The text that each Placeholder has matched; empty if the pattern lacks it. A split is stored as its
+    /// split_word(), and a channel from a list such as {channel=t1,t2} as its position in the list.
     std::array<std::string, kPlaceholders> values;
     std::vector<std::string> wildcards;  ///< the text of each * and **
     size_t literals = 0;                 ///< the number of characters that the pattern spells out

@@ -56,22 +56,27 @@ Words words_of(std::string_view name) {
   const auto is_digit = [](char c) { return c >= '0' && c <= '9'; };
   const auto is_upper = [](char c) { return c >= 'A' && c <= 'Z'; };
   Words words;
-  for (size_t start = 0, end; (start = name.find_first_not_of(kWordSeparators, start)) != name.npos; start = end) {
-    end = std::min(name.find_first_of(kWordSeparators, start), name.size());
-    std::vector<size_t> cuts;
-    int runs = !is_digit(name[start]);  // of letters; a hash has several, and no words
+  size_t start = name.find_first_not_of(kWordSeparators);
+  while (start != name.npos) {
+    const size_t end = std::min(name.find_first_of(kWordSeparators, start), name.size());
+    std::vector<size_t> cuts;  // where the words of the piece [start, end) end
+    int letter_runs = is_digit(name[start]) ? 0 : 1;
     for (size_t i = start + 1; i < end; ++i) {
-      runs += is_digit(name[i - 1]) && !is_digit(name[i]);
+      letter_runs += is_digit(name[i - 1]) && !is_digit(name[i]);
       if (is_digit(name[i - 1]) != is_digit(name[i]) || (is_upper(name[i]) && !is_upper(name[i - 1])))
         cuts.push_back(i);
     }
-    if (runs > 1) cuts.clear();
+    if (letter_runs > 1) cuts.clear();  // A piece such as "a3f9c" is a hash, and stays whole.
     for (const std::string_view split : {"train", "test", "val"})  // as in "trainmasks"
       if (const std::string_view piece = name.substr(start, end - start);
           piece.starts_with(split) && is_among(piece.substr(split.size()), kMaskWords))
         cuts.push_back(start + split.size());
     cuts.push_back(end);
-    for (const size_t cut : cuts) words.push_back(name.substr(start, cut - start)), start = cut;
+    for (const size_t cut : cuts) {
+      words.push_back(name.substr(start, cut - start));
+      start = cut;
+    }
+    start = name.find_first_not_of(kWordSeparators, end);
   }
   return words;
 }
@@ -86,9 +91,9 @@ std::pair<std::string, std::string> without_split(std::string_view name) {
   std::string split = as_split(ascii_lower(name));
   if (!split.empty() || name.size() <= 2) return {split.empty() ? std::string(name) : "", split};
   std::string rest = without_words(name, [&](const std::string& word) {
-    const std::string own = split_of_word(word);
-    if (split.empty()) split = own;
-    return !own.empty();
+    const std::string named_split = split_of_word(word);
+    if (split.empty()) split = named_split;
+    return !named_split.empty();
   });
   return {rest, split};
 }
@@ -103,8 +108,8 @@ std::string split_of_folder(std::string_view name) {
 
 FolderName classify_folder(std::string_view name) {
   FolderName kind = FolderName::kOther;
-  for (const std::string_view one : words_of(name)) {
-    const std::string word = ascii_lower(one);
+  for (const std::string_view original : words_of(name)) {
+    const std::string word = ascii_lower(original);
     const bool is_numbered_series =
         has_digit(name) && is_among(word, {"group", "scene", "seq", "sequence", "session", "video"});
     if (is_among(word, kAuxiliaryWords))

@@ -17,18 +17,20 @@ inline bool is_among(std::string_view word, const Words& words) { return std::ra
 bool mentions(std::string_view text, const Words& parts);
 
 inline constexpr std::string_view kDigits = "0123456789";
-/// Returns true if `text` has a digit, and if it has nothing else.
+/// Returns true if `text` contains a digit.
 inline bool has_digit(std::string_view text) { return text.find_first_of(kDigits) != text.npos; }
+/// Returns true if `text` is not empty and consists of digits.
 inline bool is_digits(std::string_view text) { return !text.empty() && text.find_first_not_of(kDigits) == text.npos; }
-/// Returns the part of `path` after its last slash, and the part up to and with it.
+/// Returns the part of `path` after its last slash.
 inline std::string_view base_name(std::string_view path) { return path.substr(path.rfind('/') + 1); }
+/// Returns the part of `path` up to and including its last slash.
 inline std::string_view parent_of(std::string_view path) { return path.substr(0, path.rfind('/') + 1); }
 
 /// Splits a name at separators, and a piece such as "gtFine2" also where its case changes or a number begins or ends.
 Words words_of(std::string_view name);
 
-/// Returns `name` without the words that stand for a split, and the first of these, in lowercase: "images" and "train"
-/// for "Train_images" and for "imagesTr".
+/// Separates the split from a name. Returns the rest of the name and the split in lowercase, such as {"images",
+/// "train"} for "Train_images" and for "imagesTr".
 std::pair<std::string, std::string> without_split(std::string_view name);
 /// Returns the word in `name` that stands for a split; empty if there is none.
 inline std::string split_word(std::string_view name) { return without_split(name).second; }
@@ -39,8 +41,8 @@ std::string split_of_folder(std::string_view name);
 /// Returns true if a split_word() stands for a test or validation split.
 inline bool is_held_out(std::string_view word) { return !word.empty() && !word.starts_with("train"); }
 
-/// Lists what a folder's whole name says, as "cat_images", "images", "test_set2" and "results" do. Only kOther may be a
-/// class.
+/// Classifies a folder by its name: kContainer for "images", kSplit for "test_set2", kAuxiliary for "results", and
+/// kOther for any other name, such as "cat_images". Only kOther may be a class.
 enum class FolderName { kOther, kContainer, kSplit, kAuxiliary };
 FolderName classify_folder(std::string_view name);
 

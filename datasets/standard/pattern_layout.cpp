@@ -21,22 +21,24 @@ struct FileRole {
   std::vector<MatchedFile> files = {};
 };
 
-/// Adds `path` to the role whose pattern spells out most of it. Returns false if it matches none.
+/// Adds `path` to the role (image, mask or condition) whose pattern matches it with the most literal characters.
+/// Returns false if no pattern matches. Throws Error(kData) on a tie.
 bool assign_role(const std::string& path, std::span<FileRole> roles) {
-  FileRole *best = nullptr, *equal = nullptr;
+  FileRole* best = nullptr;
+  FileRole* tied = nullptr;
   std::optional<PathPattern::Match> best_match;
   for (FileRole& role : roles) {
     std::optional<PathPattern::Match> match = role.pattern.match(path);
     if (!match || (best && match->literals < best_match->literals)) continue;
-    equal = best && match->literals == best_match->literals ? best : nullptr;
+    tied = best && match->literals == best_match->literals ? best : nullptr;
     best = &role;
     best_match = std::move(match);
   }
-  if (equal)
+  if (tied)
     fail(ErrorCode::kData,
          "{} matches the patterns of both --{}s and --{}s; spell out what tells them apart, as in '{{id}}.jpg' and "
          "'{{id}}.png'",
-         path, equal->name, best->name);
+         path, tied->name, best->name);
   if (best) best->files.push_back({path, std::move(*best_match)});
   return best != nullptr;
 }
@@ -85,8 +87,8 @@ IndexRow row_of(const MatchedFile& image) {
           .split = values[PathPattern::kSplit]};
 }
 
-/// Makes a row of the files of each image's channels, and keeps only the first of them in images.files. An image
-/// whose channels differ from those of most is a flaw.
+/// Merges the files that hold the {channel}s of one image into one row, and keeps only each image's first file in
+/// images.files. An image whose set of channels is not the most frequent one is reported in result.flaws.
 void add_rows_of_channels(FileRole& images, MatchedFiles& result) {
   using Channels = std::map<std::string, const MatchedFile*>;
   const PairingKey key_of(images.pattern, images.pattern);
@@ -104,8 +106,8 @@ void add_rows_of_channels(FileRole& images, MatchedFiles& result) {
   };
   std::map<Paths, size_t> counts;
   for (const auto& [key, channels] : by_key) ++counts[names_of(channels)];
-  const Paths usual = std::ranges::max_element(counts, {}, [](const auto& one) {
-                        return std::pair(one.second, one.first.size());
+  const Paths usual = std::ranges::max_element(counts, {}, [](const auto& entry) {
+                        return std::pair(entry.second, entry.first.size());
                       })->first;
 
   std::vector<MatchedFile> first_files;
@@ -122,7 +124,8 @@ void add_rows_of_channels(FileRole& images, MatchedFiles& result) {
   images.files = std::move(first_files);
 }
 
-/// Sets `column` of each row to the partner of its image. What only the partner's path says is copied into the row.
+/// Pairs each image with its mask or condition among `partners`, and stores that path in `column` of its row. A label,
+/// group, site or split that only the partner's path states is copied too. Reports unpaired files in result.flaws.
 void add_partners(const FileRole& images, const FileRole& partners, std::string IndexRow::*column,
                   MatchedFiles& result) {
   const PairingKey key_of(images.pattern, partners.pattern);

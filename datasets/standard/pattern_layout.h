@@ -12,7 +12,7 @@ struct PatternLayout {
   std::string conditions = {};
 };
 
-/// Holds what a PatternLayout makes of a list of files.
+/// Holds the result of matching a list of files against a PatternLayout.
 struct MatchedFiles {
   std::vector<IndexRow> rows;
   std::vector<SkippedFile> unused;  ///< files that match, but are in no row
@@ -20,10 +20,12 @@ struct MatchedFiles {
   Paths flaws;  ///< a sentence for each file whose partner is missing
 };
 
-/// Gives each of `files` the role of the pattern that it matches; of several, that which spells out more of its path.
-/// An image and its partner belong together if the placeholders that both patterns have are equal. Without {id}, their
-/// wildcards must be equal too. The files of an image's {channel}s become one row. A held-out split may lack a kind of
-/// partner altogether. Throws Error(kData) if a match or a pair is ambiguous, and Error(kUsage) for a bad pattern.
+/// Sorts `files` into images, masks and conditions by the patterns of `layout`, and returns a row for each image. If
+/// several patterns match a file, the one with the most literal characters wins.
+///
+/// An image is paired with the mask or condition whose shared placeholders have the same values. Without {id}, their
+/// wildcards must be equal too. The files of an image's {channel}s become one row. A held-out split may lack masks or
+/// conditions altogether. Throws Error(kData) if a match or a pair is ambiguous, and Error(kUsage) for a bad pattern.
 MatchedFiles match_files(const Paths& files, const PatternLayout& layout);
 
 }  // namespace agon

@@ -20,16 +20,24 @@ std::string converted_from(const char* encoding, size_t width, std::string text)
   const iconv_t converter = iconv_open("UTF-8", encoding);
   if (converter == iconv_t(-1)) fail(ErrorCode::kData, "this system cannot convert {}; save tables as UTF-8", encoding);
   std::string utf8(3 * text.size(), '?');
-  char *from = text.data(), *to = utf8.data();
-  size_t left = text.size(), room = utf8.size();
-  while (iconv(converter, &from, &left, &to, &room) == size_t(-1) && left >= width)
-    from += width, left -= width, ++to, --room;
+  char* from = text.data();
+  char* to = utf8.data();
+  size_t left = text.size();
+  size_t room = utf8.size();
+  while (iconv(converter, &from, &left, &to, &room) == size_t(-1) && left >= width) {
+    // Skip the invalid unit, and keep one of the question marks that fill the output.
+    from += width;
+    left -= width;
+    ++to;
+    --room;
+  }
   iconv_close(converter);
   return utf8.substr(0, to - utf8.data());
 }
 
-/// Returns the most frequent of comma, semicolon and tab in the header, outside of quotes; without any, a space if one
-/// follows the name of an image, or if the text `is_list` and its first line is more than the name of an image.
+/// Guesses the separator of a CSV text: the most frequent of comma, semicolon and tab in the header, outside of quotes.
+/// If there is none, chooses a space for lines such as "a.png 3", and for a .txt list (`is_list`) whose first line is
+/// not just the name of an image.
 char csv_separator(std::string_view text, bool is_list) {
   std::map<char, int64_t> counts;
   bool quoted = false;
@@ -38,10 +46,13 @@ char csv_separator(std::string_view text, bool is_list) {
     if (!quoted && (c == '\n' || c == '\r')) break;
     counts[c] += !quoted;
   }
-  for (size_t at = 0; counts[','] + counts[';'] + counts['\t'] == 0 && (at = text.find(' ', at + 1)) < 1000;)
-    if (has_image_suffix(text.substr(0, at))) return ' ';
-  const bool has_one_image = has_image_suffix(trimmed(text.substr(0, text.find('\n'))));
-  if (is_list && counts[','] + counts[';'] + counts['\t'] == 0 && !has_one_image) return ' ';
+  if (counts[','] + counts[';'] + counts['\t'] == 0) {
+    constexpr size_t kMaxNameBytes = 1000;
+    for (size_t space = text.find(' ', 1); space < kMaxNameBytes; space = text.find(' ', space + 1))
+      if (has_image_suffix(text.substr(0, space))) return ' ';
+    const bool is_only_image_name = has_image_suffix(trimmed(text.substr(0, text.find('\n'))));
+    if (is_list && !is_only_image_name) return ' ';
+  }
   return std::max({'\t', ';', ','}, [&](char a, char b) { return counts[a] < counts[b]; });
 }
 
@@ -61,7 +72,10 @@ std::vector<std::string> take_csv_record(std::string_view& text, char separator,
     const bool ends_line = c == '\n' || (c == '\r' && !text.starts_with('\n'));
     if (quoted && c == '"') {
       quoted = text.starts_with('"');  // a doubled quote stands for one
-      if (quoted) cells.back() += c, text.remove_prefix(1);
+      if (quoted) {
+        cells.back() += c;
+        text.remove_prefix(1);
+      }
     } else if (quoted) {
       cells.back() += c;
     } else if (ends_line) {
@@ -88,6 +102,8 @@ void use_decimal_point(std::string& cell) {
   if (!std::isfinite(parse_double(cell))) cell[comma] = ',';
 }
 
+/// Parses CSV text whose first non-empty record is the header. A row with the wrong number of cells throws
+/// Error(kData). With `keeps_ragged`, it is listed in Table::ragged instead, if it has at least a quarter of the cells.
 Table parse_csv(std::string_view text, const std::string& path, bool keeps_ragged) {
   const char separator = csv_separator(text, path.ends_with(".txt"));
   if (text.starts_with("sep=")) take_csv_record(text, separator, 0, path);  // a hint for Excel
@@ -116,6 +132,7 @@ Table parse_csv(std::string_view text, const std::string& path, bool keeps_ragge
   return table;
 }
 
+/// Formats a JSON value as a table cell: "" for null, "[a|b]" for a flat list, and Table::kNested for anything nested.
 std::string cell_text(const nlohmann::json& value) {
   if (value.is_array() && std::ranges::none_of(value, &nlohmann::json::is_structured)) {
     std::string items;
@@ -123,7 +140,8 @@ std::string cell_text(const nlohmann::json& value) {
     return "[" + items + "]";
   }
   if (value.is_structured()) return std::string(Table::kNested);
-  return value.is_string() ? trimmed(value.get<std::string>()) : value.is_null() ? "" : json_text(value);
+  if (value.is_string()) return trimmed(value.get<std::string>());
+  return value.is_null() ? "" : json_text(value);
 }
 
 /// Appends a row for a JSON object, whose keys may be new. `bytes`, the size of the file, bounds the number of cells.
@@ -145,11 +163,15 @@ void add_object(Table& table, const nlohmann::json& object, int64_t number, size
 Table parse_json_lines(std::string_view text, const std::string& path) {
   Table table;
   int64_t number = 0;
-  for (const std::string& line : split_list(std::string(text), '\n'))
-    if (++number; !line.empty()) add_object(table, try_parse_json(line), number, text.size(), path);
+  for (const std::string& line : split_list(std::string(text), '\n')) {
+    ++number;
+    if (!line.empty()) add_object(table, try_parse_json(line), number, text.size(), path);
+  }
   return table;
 }
 
+/// Parses a JSON list of objects, or StyleGAN's {"labels": [[file, label], ...]} with optional "class_names". Returns a
+/// table without columns for any other JSON.
 Table parse_json_table(std::string_view text, const std::string& path) {
   const nlohmann::json json = try_parse_json(text);
   if (json.is_discarded()) fail(ErrorCode::kData, "{} is not valid JSON; it may be truncated", path);
@@ -228,14 +250,20 @@ bool is_split_list(const std::string& path) {
 
 Table parse_table(std::string_view text, const std::string& path, bool keeps_ragged) {
   std::string converted;
-  if (text.starts_with("\xff\xfe") || text.starts_with("\xfe\xff"))
-    text = converted = converted_from("UTF-16", 2, std::string(text));
-  if (text.starts_with("\xef\xbb\xbf")) text.remove_prefix(3);
+  if (text.starts_with("\xff\xfe") || text.starts_with("\xfe\xff")) {  // byte order marks of UTF-16
+    converted = converted_from("UTF-16", 2, std::string(text));
+    text = converted;
+  }
+  if (text.starts_with("\xef\xbb\xbf")) text.remove_prefix(3);  // byte order mark of UTF-8
   if (text.find('\0') != text.npos)
     fail(ErrorCode::kData, "expected a table as text, found binary data in {}; save it as CSV", path);
-  Table table = path.ends_with(".jsonl")  ? parse_json_lines(text, path)
-                : path.ends_with(".json") ? parse_json_table(text, path)
-                                          : parse_csv(text, path, keeps_ragged);
+  Table table;
+  if (path.ends_with(".jsonl"))
+    table = parse_json_lines(text, path);
+  else if (path.ends_with(".json"))
+    table = parse_json_table(text, path);
+  else
+    table = parse_csv(text, path, keeps_ragged);
   for (std::vector<std::string>& row : table.rows) row.resize(table.columns.size());
   table.name = path;
   return table;

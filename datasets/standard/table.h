@@ -27,8 +27,9 @@ struct Table {
   size_t require(const std::string& wanted) const;
   /// Returns true for a column without a name, such as the index that pandas writes.
   bool is_unnamed(size_t column) const { return columns[column].empty() || columns[column].starts_with("Unnamed: "); }
-  /// Returns "a, b and c" for the columns, and "row 3 of NAME" for a row.
+  /// Returns the names of the columns for a message, as in "a, b and c".
   std::string column_list() const;
+  /// Returns the place of a row for a message, as in "row 3 of labels.csv".
   std::string place(size_t row) const;
 };
 

@@ -27,7 +27,7 @@ constexpr const char *kArchives = "packed archive", *kRecords = "TFRecord files"
 
 bool is_tfrecord_name(const std::string& path) { return mentions(base_name(path), {".tfrec", ".record"}); }
 
-/// Returns the format of annotations that begin with `text`; empty if it is unknown.
+/// Returns the name of the annotation format of a file that begins with `text`, or "" if it is unknown.
 std::string annotation_format(const std::string& text) {
   constexpr std::pair<const char*, const char*> kFormats[] = {{"<bndbox>", "Pascal VOC boxes"},
                                                               {"\"shapes\"", "LabelMe annotations"},
@@ -38,30 +38,35 @@ std::string annotation_format(const std::string& text) {
                                                               {"\"FeatureCollection\"", "GeoJSON shapes"},
                                                               {"\"category_id\"", "COCO annotations"}};
   const auto format =
-      std::ranges::find_if(kFormats, [&](const auto& one) { return text.find(one.first) != text.npos; });
-  const Paths line = split_list(text.substr(0, text.find('\n')), ' ');
-  const bool is_yolo = line.size() >= 5 && is_digits(line[0]) &&
-                       std::all_of(line.begin() + 1, line.end(), [](auto& one) { return parse_double(one) <= 1; });
-  return is_yolo ? "YOLO annotations" : format == std::end(kFormats) ? "" : format->second;
+      std::ranges::find_if(kFormats, [&](const auto& entry) { return text.find(entry.first) != text.npos; });
+  // A line of YOLO annotations is a class number followed by at least four normalized coordinates.
+  const Paths fields = split_list(text.substr(0, text.find('\n')), ' ');
+  const auto is_normalized = [](const std::string& field) { return parse_double(field) <= 1; };
+  if (fields.size() >= 5 && is_digits(fields[0]) && std::all_of(fields.begin() + 1, fields.end(), is_normalized))
+    return "YOLO annotations";
+  return format == std::end(kFormats) ? "" : format->second;
 }
 
 using RowsByStem = std::unordered_multimap<std::string_view, const IndexRow*>;
 
-/// Returns the stems of the images that `text` names. A small number names one only as a line's first word.
+/// Returns the stems of the images in `rows` that `text` mentions. A word of up to 4 characters, such as "17", could be
+/// any number, so it counts only at the start of a line, and if it names a single image.
 std::unordered_set<std::string_view> named_images(std::string_view text, const RowsByStem& rows) {
   std::unordered_set<std::string_view> named;
+  // The first pass finds names with spaces, and the second pass finds names that spaces separate.
   for (const char* separators : {"\n\r\t,;\"'<>[]=:|/\\", "\n\r\t,;\"'<>[]=:|/\\ "})
     for (size_t at = 0, end; at < text.size(); at = end + 1) {
       end = std::min(text.find_first_of(separators, at), text.size());
       const std::string_view word = text.substr(at, end - at);
       const auto found = rows.find(without_image_suffix(word));
-      if (found != rows.end() && (word.size() > 4 || ((at == 0 || text[at - 1] == '\n') && rows.count(word) == 1)))
-        named.insert(found->first);
+      if (found == rows.end()) continue;
+      const bool starts_line = at == 0 || text[at - 1] == '\n';
+      if (word.size() > 4 || (starts_line && rows.count(word) == 1)) named.insert(found->first);
     }
   return named;
 }
 
-/// Describes a file that may be a table or a list.
+/// Examines an unread file beside the images, to guess whether it lists their labels or splits.
 struct ListFile {
   ListFile(const FileTree& tree, const std::string& path, const RowsByStem& rows)
       : path(path),
@@ -72,13 +77,14 @@ struct ListFile {
         images(std::ssize(rows)) {}
 
   const std::string path, name, suffix, text;
-  const std::unordered_set<std::string_view> named;
-  const int64_t images;  ///< in the dataset
+  const std::unordered_set<std::string_view> named;  ///< stems of the images that the text mentions
+  const int64_t images;                              ///< number of images in the dataset
   const int64_t lines = std::ranges::count(text, '\n');
-  const int64_t many = std::clamp<int64_t>(images / 20, 2, 50);
+  const int64_t many = std::clamp<int64_t>(images / 20, 2, 50);  ///< fewest names or lines that count as a list
 
   bool names_images() const { return std::ssize(named) >= many; }
   bool is_training_log() const { return mentions(text.substr(0, 100), {"epoch"}); }
+  /// Returns true for a data file whose contents cannot be inspected as text.
   bool is_opaque() const {
     return is_among(suffix, {".mat", ".xls", ".xlsx", ".ods", ".parquet", ".pkl", ".npy"}) ||
            (text.empty() && is_table_name(path));
@@ -92,14 +98,14 @@ struct ListFile {
            mentions(text.substr(0, 300), {"split", "set", "usage", "partition", "phase", "\"train"});
   }
 
-  /// Returns true if it may describe the images without naming them, as by their order.
+  /// Returns true if the file may hold labels without naming the images, for example with one line per image.
   bool may_hold_labels(bool has_masks) const {
     if (!is_long() || suffix.empty()) return false;
     return is_opaque() || (is_table_name(path) && !has_masks) || (suffix == ".txt" && std::abs(lines - images) <= 1) ||
            mentions(name, {"label", "annot", "truth", "info", "meta", "attr"});
   }
 
-  /// Returns true if it lists a split that `rows` already have.
+  /// Returns true if the file is a list such as train.txt, and `rows` already put its images into that split.
   bool repeats_splits(const RowsByStem& rows) const {
     const auto is_on_this_side = [&](const auto& row) {
       return name == "trainval" || is_held_out(row.second->split) == is_held_out(split_word(name));
@@ -111,7 +117,8 @@ struct ListFile {
   }
 };
 
-/// Returns a doubt if `file` seems to hold labels, splits or other annotations of many images; else nothing.
+/// Returns an error message if the unread `file` seems to hold labels, splits or other annotations of many images.
+/// Returns "" otherwise.
 std::string doubt_list(const Index& index, const ListFile& file, const RowsByStem& rows, const ReadOptions& options) {
   if (file.is_training_log()) return {};
   if (!index.has(&IndexRow::split) && file.seems_to_define_splits())
@@ -125,13 +132,15 @@ std::string doubt_list(const Index& index, const ListFile& file, const RowsBySte
   return !has_labels && file.may_hold_labels(has_masks) ? file.path + " may describe the images, but is not read" : "";
 }
 
-/// Returns true if the archive at `path` has no image that is not unpacked in the tree as well.
+/// Returns true if the archive at `path` has already been extracted: all of its data files exist beside it, or in a
+/// folder that is named after it.
 bool is_unpacked(const FileTree& tree, const std::string& path) try {
   if (!is_zip_or_tar(tree.prefix + path)) return false;
   const FileTree archive = open_file_tree(tree.prefix + path);
   std::unordered_set<std::string_view> files;
   for (const FileTree::File& file : tree.files) files.insert(file.path);
-  const std::string beside(parent_of(path)), top = archive.prefix.substr(archive.name.size() + 1);
+  const std::string beside(parent_of(path));
+  const std::string top = archive.prefix.substr(archive.name.size() + 1);  // the archive's top folder, if any
   const std::string own_folder = path.substr(0, path.find('.', beside.size())) + "/";
   return std::ranges::all_of(archive.files, [&](const FileTree::File& member) {
     if (is_harmless(member.path)) return true;
@@ -173,31 +182,32 @@ bool is_archive_name(const std::string& path) {
 
 void doubt_other_files(Index& index, const ReadOptions& options) {
   constexpr size_t kMaxLists = 64;  // of one suffix
-  std::map<std::string, Paths> kinds;
+  std::map<std::string, Paths> paths_by_suffix;
   std::string container;
   for (const std::string& path : index.other_files)
     if (is_archive_name(path) || is_tfrecord_name(path)) {
       if (container.empty() && !is_unpacked(index.tree, path)) container = path;
     } else if (!is_harmless(path)) {
-      kinds[suffix_of(path)].push_back(path);
+      paths_by_suffix[suffix_of(path)].push_back(path);
     }
   if (!container.empty()) index.doubts.push_back(container + " may hold further images, but is not read");
-  if (kinds.empty()) return;
+  if (paths_by_suffix.empty()) return;
 
   RowsByStem rows;
   for (const IndexRow& row : index.rows) rows.emplace(stem_of(row.file), &row);
-  std::multimap<size_t, std::string, std::greater<>> doubts;  // by the number of images
-  for (auto& [suffix, paths] : kinds) {
+  std::multimap<size_t, std::string, std::greater<>> doubts;  // sorted by the number of images that they concern
+  for (auto& [suffix, paths] : paths_by_suffix) {
     const bool are_many = paths.size() >= 10 && 4 * paths.size() > rows.size();
     const auto is_list = [&](const std::string& path) {
       const std::string_view stem = stem_of(std::string_view(path).substr(0, path.rfind('.')));
       return !rows.contains(stem) && !(are_many && has_digit(stem));
     };
-    const std::span beside(std::stable_partition(paths.begin(), paths.end(), is_list), paths.end());  // one an image
-    if (20 * beside.size() > rows.size() && options.masks.empty() && !index.layouts.contains(Layout::kTable))
-      doubts.emplace(beside.size(), fmt::format("{} files such as {} seem to annotate the images, but are not read",
-                                                beside.size(), beside.front()));
-    paths.resize(paths.size() - beside.size());
+    // Files such as 17.xml annotate one image each. The other files may be lists of many images.
+    const std::span per_image(std::stable_partition(paths.begin(), paths.end(), is_list), paths.end());
+    if (20 * per_image.size() > rows.size() && options.masks.empty() && !index.layouts.contains(Layout::kTable))
+      doubts.emplace(per_image.size(), fmt::format("{} files such as {} seem to annotate the images, but are not read",
+                                                   per_image.size(), per_image.front()));
+    paths.resize(paths.size() - per_image.size());
     std::ranges::stable_sort(paths, {}, [](const std::string& path) { return std::ranges::count(path, '/'); });
     for (const std::string& path : std::span(paths).first(std::min(paths.size(), kMaxLists))) {
       const ListFile file(index.tree, path, rows);
@@ -223,19 +233,22 @@ std::string file_description(const FileTree& tree, const std::string& path) {
 
 std::string unreadable_file_advice(const std::string& descriptions) {
   Paths lines;
-  const auto names = [&](const std::string& format) { return descriptions.find(format) != descriptions.npos; };
-  if (names(kLfsPointers))
+  const auto has_format_name = [&](const std::string& format) {
+    return descriptions.find(format) != descriptions.npos;
+  };
+  if (has_format_name(kLfsPointers))
     lines.push_back(fmt::format("{} are not the files themselves; {}.", kLfsPointers, kLfsAdvice));
-  if (names(kArchives)) lines.push_back("An archive inside a dataset is not opened; unpack it, or pass it alone.");
-  if (names(kRecords))
+  if (has_format_name(kArchives))
+    lines.push_back("An archive inside a dataset is not opened; unpack it, or pass it alone.");
+  if (has_format_name(kRecords))
     lines.push_back(
         "TFRecord files are not read; write their images to a folder for each class with tf.data.TFRecordDataset.");
-  if (names(kWebDataset))
+  if (has_format_name(kWebDataset))
     lines.push_back(
         "WebDataset shards are not read; unpack all of them into one folder, and list the classes of .cls files "
         "there:\n"
         "  (echo file_name,label; find . -name '*.cls' -exec grep -H . {} + | sed 's/.cls:/,/') > metadata.csv");
-  if (names("COCO annotations"))
+  if (has_format_name("COCO annotations"))
     lines.push_back("--masks FILE.json draws masks from the shapes of COCO annotations; boxes are not read.");
   return fmt::format("{}", fmt::join(lines, "\n"));
 }

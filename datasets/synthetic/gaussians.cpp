@@ -17,7 +17,7 @@ struct Mixture {
   double spread;
 };
 
-/// Eight modes on a circle of radius 2 with standard deviation 0.02, times 0.4.
+/// Returns eight Gaussians on a circle of radius 2 with standard deviation 0.02, all scaled by 0.4.
 Mixture ring() {
   constexpr int kModes = 8;
   constexpr double kScale = 0.4, kRadius = 2 * kScale;
@@ -30,7 +30,7 @@ Mixture ring() {
   return mixture;
 }
 
-/// Five by five modes at distances of 2 with standard deviation 0.05, times 0.2.
+/// Returns a 5 x 5 grid of Gaussians with spacing 2 and standard deviation 0.05, all scaled by 0.2.
 Mixture grid() {
   constexpr int kSide = 5;
   constexpr double kScale = 0.2;
@@ -42,6 +42,7 @@ Mixture grid() {
   return mixture;
 }
 
+/// Draws the points [first, first + count) from `mixture`. Each point depends only on `seed` and its index.
 Dataset draw(const Mixture& mixture, uint64_t seed, int64_t first, int64_t count) {
   const auto modes = static_cast<int64_t>(mixture.centers.size()) / 2;
   const auto points = std::make_shared<std::vector<float>>();

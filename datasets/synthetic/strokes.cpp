@@ -155,6 +155,7 @@ class ElasticField {
     for (Point& offset : lattice_) offset = {strength * random.normal(), strength * random.normal()};
   }
 
+  /// Returns `p` displaced by the B-spline interpolation of the 4 x 4 lattice offsets around it.
   Point operator()(Point p) const {
     const double x = std::clamp(p.x, 0.0, 1.0) * kCells, y = std::clamp(p.y, 0.0, 1.0) * kCells;
     const int column = std::min(static_cast<int>(x), kCells - 1), row = std::min(static_cast<int>(y), kCells - 1);
@@ -181,7 +182,7 @@ class ElasticField {
   std::array<Point, kNodes * kNodes> lattice_;
 };
 
-/// Slant, rotation and aspect of one writer, about the middle of the box.
+/// Applies the random slant, rotation and aspect ratio of one handwriting, about the center of the unit box.
 struct Affine {
   double xx, xy, yx, yy;
 
@@ -201,7 +202,8 @@ struct Affine {
   }
 };
 
-/// Moves and scales the curves so that they fill MNIST's box of 20 x 20 pixels, give or take, in the middle.
+/// Centers the curves and scales them to MNIST's box of 20 x 20 pixels, with random jitter. `pen` is the pen's radius
+/// in pixels.
 void fit_into_box(std::vector<Stroke>& curves, double pen, HostRandom& random) {
   Point low{1e9, 1e9}, high{-1e9, -1e9};
   for (const Stroke& curve : curves)
@@ -211,12 +213,14 @@ void fit_into_box(std::vector<Stroke>& curves, double pen, HostRandom& random) {
     }
   const double box = 19.5 + 0.7 * random.normal() - 2 * pen;
   const double scale = box / std::max(high.x - low.x, high.y - low.y);
-  const double middle_x = kSide / 2.0 + 0.6 * random.normal(), middle_y = kSide / 2.0 + 0.6 * random.normal();
+  const double middle_x = kSide / 2.0 + 0.6 * random.normal();
+  const double middle_y = kSide / 2.0 + 0.6 * random.normal();
   for (Stroke& curve : curves)
     for (Point& p : curve)
       p = {middle_x + scale * (p.x - (low.x + high.x) / 2), middle_y + scale * (p.y - (low.y + high.y) / 2)};
 }
 
+/// Returns the distance from `p` to the line segment from `a` to `b`.
 double distance_to_piece(Point p, Point a, Point b) {
   const double dx = b.x - a.x, dy = b.y - a.y, length2 = dx * dx + dy * dy;
   const double t = length2 > 0 ? std::clamp(((p.x - a.x) * dx + (p.y - a.y) * dy) / length2, 0.0, 1.0) : 0.0;
@@ -224,7 +228,7 @@ double distance_to_piece(Point p, Point a, Point b) {
   return std::sqrt(ex * ex + ey * ey);
 }
 
-/// Draws one straight piece with a round pen: a pixel is covered by as much as the pen's edge passes its middle.
+/// Draws the anti-aliased line segment from `a` to `b` with a round pen whose radius is `pen` pixels.
 void draw_piece(std::array<double, kPixels>& canvas, Point a, Point b, double pen) {
   constexpr double kSoftness = 1.2;  // width of the gray edge in pixels
   const double reach = pen + kSoftness;
@@ -266,15 +270,16 @@ int32_t draw_glyph(uint64_t seed, int64_t item, uint8_t* pixels) {
   return digit;
 }
 
+/// Draws the glyphs [first, first + count) on up to eight threads.
 Dataset draw_strokes(uint64_t seed, int64_t first, int64_t count) {
   const auto pixels = std::make_shared<std::vector<uint8_t>>(count * kPixels);
   DatasetContents contents{.name = "strokes", .count = count, .channels = 1, .height = kSide, .width = kSide};
   contents.labels.resize(count);
   const int64_t threads = std::clamp<int64_t>(available_cores(), 1, std::min<int64_t>(8, count));
   {
-    std::vector<std::jthread> pens;
+    std::vector<std::jthread> pool;
     for (int64_t t = 0; t < threads; ++t)
-      pens.emplace_back([&, t] {
+      pool.emplace_back([&, t] {
         for (int64_t i = t; i < count; i += threads)
           contents.labels[i] = draw_glyph(seed, first + i, pixels->data() + i * kPixels);
       });

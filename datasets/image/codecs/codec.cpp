@@ -6,14 +6,17 @@
 namespace agon {
 namespace {
 
-/// Returns the samples of a frame in upright order; `upright` is the shape of the result, before the `reduction`.
+/// Applies the EXIF `orientation` to the samples of a frame, and returns them upright. `upright` gives the flips, and
+/// the shape of the result before its height and width are divided by `reduction`.
 template <class T>
 std::vector<T> oriented(const std::vector<T>& stored, const ImageHeader& upright, int orientation, int reduction) {
   if (stored.empty()) return {};
-  const bool transposed = orientation >= 5;
-  const bool flip_x = upright.flips_columns, flip_y = upright.flips_rows;
-  const int64_t height = (upright.height + reduction - 1) / reduction,
-                width = (upright.width + reduction - 1) / reduction, channels = upright.channels;
+  const bool transposed = orientation >= 5;  // The orientations 5 to 8 swap rows and columns.
+  const bool flip_x = upright.flips_columns;
+  const bool flip_y = upright.flips_rows;
+  const int64_t height = (upright.height + reduction - 1) / reduction;
+  const int64_t width = (upright.width + reduction - 1) / reduction;
+  const int64_t channels = upright.channels;
   std::vector<T> result(stored.size());
   T* to = result.data();
   for (int64_t y = 0; y < height; ++y)
@@ -31,6 +34,7 @@ std::optional<int> exif_orientation(std::string_view exif) {
   while (exif.starts_with(std::string_view("Exif\0\0", 6))) exif.remove_prefix(6);
   if (!exif.starts_with("II") && !exif.starts_with("MM")) return {};
   const std::endian order = exif[0] == 'I' ? std::endian::little : std::endian::big;
+  // A directory is a 16-bit count, followed by entries with a tag, a type, a count and a value at bytes 0, 2, 4 and 8.
   const uint64_t directory = integer_at(exif, 4, 4, order);
   const uint64_t end = directory + 2 + integer_at(exif, directory, 2, order) * kEntryBytes;
   for (uint64_t entry = directory + 2; entry < end && entry + kEntryBytes <= exif.size(); entry += kEntryBytes) {
@@ -44,7 +48,8 @@ std::optional<int> exif_orientation(std::string_view exif) {
 }  // namespace
 
 bool DecodeJob::start(ImageHeader stored, int64_t max_pixels_per_byte, int orientation) {
-  if (stored.frames != 0 || stored.note.empty()) {
+  const bool has_no_pixels = stored.frames == 0 && !stored.note.empty();  // valid, such as a DICOM report
+  if (!has_no_pixels) {
     const double pixels = static_cast<double>(stored.height) * static_cast<double>(stored.width);
     if (stored.frames <= 0 || stored.height <= 0 || stored.width <= 0 ||
         pixels * static_cast<double>(stored.frames) > static_cast<double>(max_pixels_per_byte * file_.size()))
@@ -68,9 +73,11 @@ bool DecodeJob::start(ImageHeader stored, int64_t max_pixels_per_byte, int orien
 
 void DecodeJob::emit(Frame frame) const {
   if (!header_.deep) frame.range = {0, 255};
-  if (frame.window &&
-      !(frame.window->low < frame.window->high && std::isfinite(frame.window->high - frame.window->low)))
-    frame.window.reset();
+  if (frame.window) {
+    const bool is_valid =
+        frame.window->low < frame.window->high && std::isfinite(frame.window->high - frame.window->low);
+    if (!is_valid) frame.window.reset();
+  }
   if (orientation_ != 1) {
     frame.pixels = oriented(frame.pixels, header_, orientation_, options_.reduction);
     frame.values = oriented(frame.values, header_, orientation_, options_.reduction);
@@ -113,16 +120,19 @@ std::string Inflater::read(size_t size) {
   constexpr size_t kStep = 1 << 20;
   std::string output;
   while (output.size() < size && status_ == Z_OK) {
-    const size_t done = output.size(), in = std::min(input_.size(), kStep), out = std::min(size - done, kStep);
-    output.resize(done + out);
+    const size_t done = output.size();
+    const size_t input_bytes = std::min(input_.size(), kStep);
+    const size_t output_bytes = std::min(size - done, kStep);
+    output.resize(done + output_bytes);
     stream_.next_in = reinterpret_cast<Bytef*>(const_cast<char*>(input_.data()));
-    stream_.avail_in = static_cast<uInt>(in);
+    stream_.avail_in = static_cast<uInt>(input_bytes);
     stream_.next_out = reinterpret_cast<Bytef*>(output.data() + done);
-    stream_.avail_out = static_cast<uInt>(out);
+    stream_.avail_out = static_cast<uInt>(output_bytes);
     status_ = inflate(&stream_, Z_NO_FLUSH);
-    input_.remove_prefix(in - stream_.avail_in);
-    output.resize(done + out - stream_.avail_out);
-    if (status_ == Z_STREAM_END && input_.starts_with("\x1f\x8b")) status_ = inflateReset(&stream_);  // next member
+    input_.remove_prefix(input_bytes - stream_.avail_in);
+    output.resize(done + output_bytes - stream_.avail_out);
+    // A gzip file may consist of several streams, each of which starts with the magic number.
+    if (status_ == Z_STREAM_END && input_.starts_with("\x1f\x8b")) status_ = inflateReset(&stream_);
   }
   return output;
 }

@@ -20,7 +20,8 @@ bool has_any_at(std::string_view prefix, size_t offset, Magic... magic) {
   return (has_at(prefix, offset, magic) || ...);
 }
 
-/// Recognizes DICOM, also without the preamble: then by two ascending elements of the first group, 0002 or 0008.
+/// Returns true if `prefix` starts a DICOM file. A file without the "DICM" preamble is recognized by its first two data
+/// elements: both must be in group 0002 or both in 0008, with ascending element numbers.
 bool is_dicom(std::string_view prefix) {
   if (has_at(prefix, 128, "DICM")) return true;
   const std::endian order = has_at(prefix, 0, "\0"sv) ? std::endian::big : std::endian::little;
@@ -109,6 +110,8 @@ const ImageCodec* open_codec(const ImageFormat& format, const std::string& task,
   return format.codec ? format.codec : require_import(task).open_imported_codec(format.name, reason);
 }
 
+/// Detects the format of `file`, runs its codec, and returns the header. Passes the frames to `take`, or reads only the
+/// header if `take` is null. Throws Error(kData) if the format is unknown or cannot be read.
 ImageHeader run_codec(std::span<const std::byte> file, const std::string& path, const DecodeOptions& options,
                       const std::function<void(Frame&)>* take) {
   const ImageFormat* format = find_image_format(file);

@@ -60,7 +60,8 @@ class JpegReader {
   JpegReader(const JpegReader&) = delete;
   JpegReader& operator=(const JpegReader&) = delete;
 
-  /// Returns false if the file is corrupt; see message(). Because of longjmp, no local object may have a destructor.
+  /// Parses the header of `file` into `header`. Returns false if the file is corrupt; see message().
+  /// libjpeg reports errors by longjmp, so no local object here may have a destructor.
   bool read_header(std::string_view file, ImageHeader* header) {
     if (setjmp(errors_.exit) != 0) return false;
     jpeg_create_decompress(&jpeg_);
@@ -83,7 +84,7 @@ class JpegReader {
   /// Returns true for CMYK images, which libjpeg does not convert to RGB.
   bool is_cmyk() const { return jpeg_.num_components == 4; }
 
-  /// Reads the rows into `pixels`, which grows as they arrive. A `reduction` above 1 uses a smaller inverse DCT.
+  /// Decodes the image into `pixels`, at 1 / `reduction` of its height and width. Returns false if the file is corrupt.
   bool read_rows(int reduction, std::vector<uint8_t>* pixels) {
     constexpr size_t kRows = 16;
     if (setjmp(errors_.exit) != 0) return false;
@@ -106,7 +107,8 @@ class JpegReader {
   const char* message() const { return errors_.message; }
 
  private:
-  /// Remembers the metadata in a marker. jpeg_save_markers() would take quadratic time in the number of markers.
+  /// Records the EXIF, XMP or multi-picture data in the marker that libjpeg has reached, and skips the marker. This
+  /// replaces jpeg_save_markers(), which takes quadratic time in the number of markers.
   static boolean on_marker(j_decompress_ptr jpeg) {
     auto* reader = static_cast<JpegReader*>(jpeg->client_data);
     const std::string_view rest(reinterpret_cast<const char*>(jpeg->src->next_input_byte), jpeg->src->bytes_in_buffer);
@@ -127,6 +129,7 @@ class JpegReader {
   jpeg_decompress_struct jpeg_{};
 };
 
+/// Implements ImageCodec::decode for JPEG. CMYK images are converted to RGB.
 void decode_jpeg(DecodeJob& job) {
   JpegReader reader;
   ImageHeader header;

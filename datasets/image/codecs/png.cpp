@@ -33,11 +33,13 @@ std::string from_raw_profile(std::string_view text) {
   return bytes;
 }
 
-/// Scans all chunks. libpng would have to decode the pixels to reach those that follow them.
+/// Finds the EXIF data, the XMP packet and signs of animation among the chunks of a PNG file. The chunks are parsed
+/// here because libpng would have to decode the pixels to reach those that follow them.
 PngMetadata read_png_metadata(std::string_view file) {
   constexpr std::string_view kRawProfile("Raw profile type exif\0", 22);
   PngMetadata metadata;
   std::string_view profile, compressed_profile;
+  // After the 8-byte signature, each chunk has a length, a type, its data and a CRC. All but the data have 4 bytes.
   for (size_t at = 8; at + 12 <= file.size();) {
     const std::string_view type = file.substr(at + 4, 4);
     const std::string_view data = file.substr(at + 8, integer_at(file, at, 4, std::endian::big));
@@ -69,7 +71,8 @@ class PngReader {
   PngReader(const PngReader&) = delete;
   PngReader& operator=(const PngReader&) = delete;
 
-  /// Returns false if the file is corrupt; see message(). Because of longjmp, no local object may have a destructor.
+  /// Parses the file's header into `header`. Returns false if the file is corrupt; see message().
+  /// libpng reports errors by longjmp, so no local object here may have a destructor.
   bool read_header(ImageHeader* header) {
     if (setjmp(png_jmpbuf(png_)) != 0) return false;
     png_set_read_fn(png_, this, read);
@@ -122,6 +125,7 @@ class PngReader {
   png_infop info_;
 };
 
+/// Implements ImageCodec::decode for PNG. 8-bit images become Frame::pixels, and 16-bit images Frame::values.
 void decode_png(DecodeJob& job) {
   PngReader reader(job.file());
   ImageHeader header;
@@ -137,7 +141,8 @@ void decode_png(DecodeJob& job) {
   Frame frame{.values = std::vector<float>(samples.size() / 2), .range = type.range()};
   for_each_sample(samples.data(), type, std::ssize(frame.values),
                   [&](int64_t i, double value) { frame.values[i] = static_cast<float>(value); });
-  if (header.channels % 2 == 0)
+  const bool has_alpha = header.channels % 2 == 0;
+  if (has_alpha)  // Alpha is always in [0, 255], and 65535 / 257 = 255.
     for (int64_t i = header.channels - 1; i < std::ssize(frame.values); i += header.channels) frame.values[i] /= 257;
   job.emit(std::move(frame));
 }

@@ -52,8 +52,8 @@ inline int closest_direction(const std::array<double, 3>& vector) {
   return std::abs(*longest) > 0 ? static_cast<int>(2 * (longest - vector.begin()) + (*longest < 0)) : -1;
 }
 
-/// Returns the property "orientation" of an image, such as "LP", from the indices into kDirections in which its columns
-/// and rows are counted; empty if one is not valid.
+/// Returns an image's orientation in the patient as two letters, such as "LP". `right` and `down` are indices into
+/// kDirections for the directions of its x and y axes. Returns an empty string if either index is out of range.
 inline std::string orientation_text(int right, int down) {
   if (std::min(right, down) < 0 || std::max(right, down) >= std::ssize(kDirections)) return {};
   return {kDirections[right], kDirections[down]};
@@ -72,7 +72,7 @@ inline double from_float16(uint16_t bits) {
 template <class Use>
 void for_each_sample(const void* data, SampleType type, int64_t count, Use use) {
   const auto* bytes = static_cast<const uint8_t*>(data);
-  const auto each = [&](auto sample) {
+  const auto read_as = [&](auto sample) {
     for (int64_t i = 0; i < count; ++i) {
       std::memcpy(&sample, bytes + i * sizeof sample, sizeof sample);
       use(i, static_cast<double>(sample));
@@ -80,15 +80,16 @@ void for_each_sample(const void* data, SampleType type, int64_t count, Use use) 
   };
   const bool is_signed = type.kind == SampleType::kSigned;
   if (type.kind == SampleType::kFloat) {
-    if (type.bits != 16) return type.bits == 32 ? each(float{}) : each(double{});
+    if (type.bits != 16) return type.bits == 32 ? read_as(float{}) : read_as(double{});
     for (int64_t i = 0; i < count; ++i)
       use(i, from_float16(static_cast<uint16_t>(bytes[2 * i] | bytes[2 * i + 1] << 8)));
     return;
   }
-  if (type.bits == 8) return is_signed ? each(int8_t{}) : each(uint8_t{});
-  if (type.bits == 16) return is_signed ? each(int16_t{}) : each(uint16_t{});
-  if (type.bits == 32) return is_signed ? each(int32_t{}) : each(uint32_t{});
-  if (type.bits == 64) return is_signed ? each(int64_t{}) : each(uint64_t{});
+  if (type.bits == 8) return is_signed ? read_as(int8_t{}) : read_as(uint8_t{});
+  if (type.bits == 16) return is_signed ? read_as(int16_t{}) : read_as(uint16_t{});
+  if (type.bits == 32) return is_signed ? read_as(int32_t{}) : read_as(uint32_t{});
+  if (type.bits == 64) return is_signed ? read_as(int64_t{}) : read_as(uint64_t{});
+  // Packed samples: `pending` is a bit buffer, whose lowest `available` bits have not been used yet.
   uint32_t pending = 0;
   for (int64_t i = 0, available = 0; i < count; ++i) {
     for (; available < type.bits; available += 8) pending = pending << 8 | *bytes++;

@@ -23,9 +23,12 @@ std::vector<std::string> read_class_names(const NamedArray& array, const std::st
 }
 
 void check_mask_shape(const NamedArray& array, int64_t count, int64_t height, int64_t width, const std::string& path) {
-  std::vector<int64_t> shape = array.shape, expected{count, height, width};
-  if (std::erase(shape, 1), std::erase(expected, 1);
-      shape != expected || !array.type.is_number() || array.shape.size() < 2 || array.shape[0] != count)
+  // Compare the shapes without their axes of size 1.
+  std::vector<int64_t> shape = array.shape;
+  std::vector<int64_t> expected{count, height, width};
+  std::erase(shape, 1);
+  std::erase(expected, 1);
+  if (shape != expected || !array.type.is_number() || array.shape.size() < 2 || array.shape[0] != count)
     fail(
         ErrorCode::kData,
         "expected masks of numbers [{}, {}, {}], one for each image, found {} in {}; take the argmax of one-hot masks, "
@@ -48,16 +51,21 @@ void read_masks(const NamedArray& array, MaskDecoder& decoder, RawSplit& split, 
 void warn_about_mask_channel(const SampleReader& reader, const SampleAxes& axes, Findings& findings) {
   constexpr size_t kFewValues = 8;
   const int64_t area = axes.height * axes.width;
-  std::set<double> first, last;
-  for (int64_t n = 0; n < reader.count() && last.size() <= kFewValues; n += reader.count() / 64 | 1)
-    for (int64_t i = 0; i < area; ++i)
-      first.insert(reader.value(n, i)), last.insert(reader.value(n, reader.size() - 1 - i));
-  if (first.size() > kFewValues && last.size() > 1 && last.size() <= kFewValues && last.contains(0))
+  std::set<double> first_channel;  // distinct values
+  std::set<double> last_channel;
+  const int64_t step = (reader.count() / 64) | 1;  // About 64 samples are examined, at an odd step.
+  for (int64_t n = 0; n < reader.count() && last_channel.size() <= kFewValues; n += step)
+    for (int64_t i = 0; i < area; ++i) {
+      first_channel.insert(reader.value(n, i));
+      last_channel.insert(reader.value(n, reader.size() - 1 - i));
+    }
+  const bool looks_like_mask = last_channel.size() > 1 && last_channel.size() <= kFewValues && last_channel.contains(0);
+  if (first_channel.size() > kFewValues && looks_like_mask)
     findings.push_back(
         {Finding::kDoubtfulMasks,
          fmt::format("the last channel has only the values {}; if it is a mask, pass --masks last-channel, which keeps "
                      "generated masks discrete",
-                     fmt::join(last, ", "))});
+                     fmt::join(last_channel, ", "))});
 }
 
 bool holds_attributes(const NamedArray& labels, const std::string& path) {
@@ -72,7 +80,7 @@ bool holds_attributes(const NamedArray& labels, const std::string& path) {
       if (std::isfinite(value) && value != std::floor(value)) return true;
       sum += std::abs(value);
     }
-    if (columns > 1 && sum != 1) return true;
+    if (columns > 1 && sum != 1) return true;  // The row is not one-hot.
   }
   return false;
 }
@@ -92,9 +100,9 @@ void read_attributes(const std::vector<const NamedArray*>& arrays, const NamedAr
     const ArrayElements elements(*array, path);
     const std::vector<int64_t> strides = array->strides();
     const ArrayName parts(array->name);
-    const std::string name = !are_named && !parts.word.empty() ? parts.word
-                             : parts.split == ArrayName::kNone ? array->name
-                                                               : parts.rest + parts.word;
+    // Name the attribute after its array, without the split ("train", "test") that the array's name may contain.
+    const std::string without_split = parts.split == ArrayName::kNone ? array->name : parts.rest + parts.word;
+    const std::string name = !are_named && !parts.word.empty() ? parts.word : without_split;
     for (int64_t k = 0, count = array->size() / split.count; k < count; ++k) {
       annotations.attribute_names.push_back(count == 1 ? name : fmt::format("{}_{}", name, k));
       std::vector<float>& column = columns.emplace_back();

@@ -14,10 +14,12 @@ void check_mask_shape(const NamedArray& array, int64_t count, int64_t height, in
 void read_masks(const NamedArray& array, MaskDecoder& decoder, RawSplit& split, const std::string& path);
 /// Warns if the last channel of 8-bit images has as few values as a mask, while the first has many.
 void warn_about_mask_channel(const SampleReader& reader, const SampleAxes& axes, Findings& findings);
-/// Returns true if `labels` are no classes: decimals, or several labels for a sample.
+/// Returns true if the array `labels` holds attributes rather than classes: it has fractional values, or several
+/// columns that are not one-hot.
 bool holds_attributes(const NamedArray& labels, const std::string& path);
-/// Reads attributes from arrays [count] or [count, columns]. `names` lists the columns of a single array, or is null.
-/// An array's name may be that of a file, so only its role is kept unless the arrays `are_named` by the user.
+/// Reads the attributes of `split` from arrays [count] or [count, columns]. `names`, which may be null, lists the names
+/// of all columns; otherwise they are named after their arrays. Unless the user has named the arrays (`are_named`),
+/// only a known word of an array's name, such as "labels", is used, because the rest may come from a private file name.
 void read_attributes(const std::vector<const NamedArray*>& arrays, const NamedArray* names, bool are_named,
                      RawSplit& split, const std::string& path);
 /// Reads probabilities [count, classes] as the soft labels of `split`. Returns false if `array` holds anything else.

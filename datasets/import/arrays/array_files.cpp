@@ -20,6 +20,8 @@ namespace {
 
 namespace fs = std::filesystem;
 
+/// Lists the tensors of a safetensors file as arrays, with the class names in its metadata as one more array. Throws
+/// Error(kData) if agon wrote the file as something other than a dataset, such as a checkpoint.
 std::vector<NamedArray> safetensors_arrays(const std::string& path) {
   const auto file = std::make_shared<const SafetensorsFile>(SafetensorsFile::open(path));
   file->verify();
@@ -50,16 +52,18 @@ void add_array_file(std::vector<NamedArray>& arrays, const fs::path& path) {
   }
 }
 
-/// Adds the files that belong to `path`: labels.npy and masks.npy to images.npy, and y_train, x_test and y_test to
-/// x_train.
+/// Adds the arrays of the files beside `path` that belong to it by their names. For example, images.npy brings in
+/// labels.npy and masks.npy, and x_train.npy brings in y_train.npy, x_test.npy and y_test.npy.
 void add_sibling_files(std::vector<NamedArray>& arrays, const fs::path& path, const ReadOptions& options) {
-  const ArrayName own(path.stem());
-  const std::string labels = !names_images(own) ? own.word : own.word == "x" ? "y" : "labels";
+  const ArrayName main_name(path.stem());
+  std::string label_word = main_name.word;
+  if (names_images(main_name)) label_word = main_name.word == "x" ? "y" : "labels";
   const auto belongs = [&](const ArrayName& name) {
-    if (name.rest != own.rest) return false;
-    const bool is_target = name.word == labels || (name.role == ArrayName::kMasks && names_images(own));
-    if (name.split == own.split) return is_target && name.word != own.word;
-    return own.split == ArrayName::kTrain && name.split != ArrayName::kNone && (name.word == own.word || is_target);
+    if (name.rest != main_name.rest) return false;
+    const bool is_target = name.word == label_word || (name.role == ArrayName::kMasks && names_images(main_name));
+    if (name.split == main_name.split) return is_target && name.word != main_name.word;
+    return main_name.split == ArrayName::kTrain && name.split != ArrayName::kNone &&
+           (name.word == main_name.word || is_target);
   };
   for (const fs::path& file : array_files(path.parent_path(), belongs))
     if (file.extension() == path.extension()) {
@@ -69,7 +73,8 @@ void add_sibling_files(std::vector<NamedArray>& arrays, const fs::path& path, co
     }
 }
 
-/// Adds the arrays of the file that options.labels names, if any, and returns that with an array's name in its place.
+/// If options.labels is FILE or FILE:NAME with an array file, adds that file's arrays to `arrays`. Returns
+/// options.labels, rewritten to name one of those arrays instead of the file.
 std::string add_labels_file(std::vector<NamedArray>& arrays, const fs::path& source, const ReadOptions& options) {
   const std::string& labels = options.labels;
   const size_t colon = std::min(labels.find(':'), labels.size());
@@ -92,28 +97,33 @@ bool holds_sample_files(const fs::path& path) {
   return fs::is_directory(path) && std::ranges::count_if(open_file_tree(path).files, is_npy) > 1;
 }
 
-/// Stacks the arrays of one split's files into x_SPLIT, and their labels into y_SPLIT.
+/// Stacks the .npy files `entries`, which hold one sample each, into an array "x_" + `split`, and their labels into
+/// "y_" + `split`. Throws Error(kData) if a file is unreadable, or differs from the first in shape or type.
 void add_stacked_files(std::vector<NamedArray>& arrays, const ImageFiles& files,
                        const std::vector<ImageFiles::Entry>& entries, const std::string& split) {
   if (entries.empty()) return;
   const auto labels = std::make_shared<std::vector<int32_t>>();
   const auto read = [&](const ImageFiles::Entry& entry) { return parse_npy(files.read(entry.name), "x", entry.name); };
   const NamedArray first = read(entries.front());
-  const ArrayElements checked(first, entries.front().name);  // The file is as large as it says.
+  const ArrayElements checked(first, entries.front().name);  // Validates the declared size before it is allocated.
   const auto elements = std::make_shared<SampleBuffer>(entries.size() * first.size() * first.type.bytes);
   std::byte* to = elements->as<std::byte>();
   std::vector<std::string> misfits;
   for (const ImageFiles::Entry& entry : entries) try {
-      const NamedArray one = read(entry);
-      if (one.text() != first.text() || one.type.big_endian != first.type.big_endian)
-        fail(ErrorCode::kData, "{} holds {}", entry.name, one.text());
-      const ArrayElements values(one, entry.name);
-      const std::vector<int64_t> strides = one.strides();
-      if (!one.fortran_order) to = std::copy(values.at(0), values.at(one.size()), to);
-      for (int64_t i = 0; one.fortran_order && i < one.size(); ++i) {  // in C order
+      const NamedArray sample = read(entry);
+      if (sample.text() != first.text() || sample.type.big_endian != first.type.big_endian)
+        fail(ErrorCode::kData, "{} holds {}", entry.name, sample.text());
+      const ArrayElements values(sample, entry.name);
+      const std::vector<int64_t> strides = sample.strides();
+      if (!sample.fortran_order) to = std::copy(values.at(0), values.at(sample.size()), to);
+      // A sample in Fortran order is converted to C order, element by element.
+      for (int64_t i = 0; sample.fortran_order && i < sample.size(); ++i) {
         int64_t index = 0;
-        for (int64_t rest = i, axis = std::ssize(strides) - 1; axis >= 0; rest /= one.shape[axis--])
-          index += rest % one.shape[axis] * strides[axis];
+        int64_t rest = i;
+        for (int64_t axis = std::ssize(strides) - 1; axis >= 0; --axis) {
+          index += rest % sample.shape[axis] * strides[axis];
+          rest /= sample.shape[axis];
+        }
         to = std::copy(values.at(index), values.at(index + 1), to);
       }
       if (entry.label >= 0) labels->push_back(entry.label);
@@ -126,7 +136,7 @@ void add_stacked_files(std::vector<NamedArray>& arrays, const ImageFiles& files,
          fmt::join(std::span(misfits).first(std::min<size_t>(count, 5)), "\n  "));
   const auto add = [&](const std::string& name, const ElementType& type, std::vector<int64_t> shape, const auto& data) {
     shape.insert(shape.begin(), std::ssize(entries));
-    arrays.push_back({name + split, type, shape, false, [data] {
+    arrays.push_back({.name = name + split, .type = type, .shape = shape, .load = [data] {
                         return FileBytes{std::as_bytes(std::span(*data)), data};
                       }});
   };
@@ -145,22 +155,26 @@ RawSource read_sample_files(const fs::path& path, const ReadOptions& options) {
   add_stacked_files(arrays, files, files.test, "test");
   if (!files.class_names.empty())
     arrays.push_back(string_array("class_names", {files.class_names.begin(), files.class_names.end()}, path));
+  // list_image_files() has applied these options already, and read_arrays() would take them for names of arrays.
   ReadOptions stacked = options;
   stacked.labels = stacked.group_column = stacked.site_column = stacked.attributes = stacked.images = "";
   RawSource source = read_arrays(arrays, path, stacked);
+  // Samples of one group, such as a patient, share a key, so that they stay on one side of the held-out split.
   source.train.keys = [ungrouped = source.train, entries = files.train] {
     std::vector<uint64_t> keys = split_keys(ungrouped);
     for (size_t i = 0; i < keys.size(); ++i)
       if (entries[i].group != 0) keys[i] = entries[i].group;
     return keys;
   };
-  std::set<uint64_t> groups[2];  // training, test
+  std::set<uint64_t> train_groups;
+  std::set<uint64_t> test_groups;
   for (RawSplit* split : source.splits()) {
     const std::vector<ImageFiles::Entry>& entries = split == &source.train ? files.train : files.test;
     split->annotations = annotations_of(files, entries, std::vector<int64_t>(entries.size(), 1));
-    for (const ImageFiles::Entry& entry : entries) groups[split != &source.train].insert(entry.group);
+    std::set<uint64_t>& groups = split == &source.train ? train_groups : test_groups;
+    for (const ImageFiles::Entry& entry : entries) groups.insert(entry.group);
   }
-  add_findings(source.train.findings, shared_group_warnings(groups[0], groups[1]));
+  add_findings(source.train.findings, shared_group_warnings(train_groups, test_groups));
   source.train.findings.insert(source.train.findings.begin(), {Finding::kLayout, "Each .npy file is one sample."});
   add_findings(source.train.findings, files.findings);
   source.skipped = std::move(files.skipped);
@@ -203,7 +217,8 @@ const RegisterReader kParquet({.kind = "parquet",
                                .read = refuse_parquet,
                                .rank = 60});
 
-/// Lists the arrays of read_array_files(). If `options.labels` names a file, makes it the name of one of its arrays.
+/// Lists the arrays in the folder `path`, or those of the file `path` and of the files that belong to it. If
+/// options.labels names a file, adds its arrays too, and rewrites options.labels to name the array.
 std::vector<NamedArray> list_array_files(const fs::path& path, ReadOptions& options) {
   std::vector<NamedArray> arrays;
   if (fs::is_directory(path)) {

@@ -55,33 +55,39 @@ std::string list_arrays(const ArrayList& arrays) {
   return texts.empty() ? "no array" : format_list(texts);
 }
 
+/// Returns the array of training samples among `all`; the array called `labels` is excluded. Of several candidates,
+/// prefers in turn: the training split, more than one axis, a name such as "images" or "x", and a name with nothing
+/// else in it. Throws Error(kData) unless exactly one remains.
 const NamedArray& choose_samples(const ArrayList& all, const std::string& labels, const std::string& path) {
-  ArrayList found = arrays_where(all, [&](const NamedArray& array, const ArrayName& name) {
+  ArrayList candidates = arrays_where(all, [&](const NamedArray& array, const ArrayName& name) {
     return array.name != labels && (all.size() == 1 || name.role == ArrayName::kSamples ||
                                     (name.role == ArrayName::kUnknown && array.shape.size() > 1));
   });
-  prefer_arrays(found, [](const auto&, const ArrayName& name) { return name.split <= ArrayName::kTrain; });
-  prefer_arrays(found, [](const NamedArray& array, const auto&) { return array.shape.size() > 1; });
-  prefer_arrays(found, [](const auto&, const ArrayName& name) { return name.role == ArrayName::kSamples; });
-  prefer_arrays(found, [](const auto&, const ArrayName& name) { return name.rest.empty(); });
-  if (found.size() != 1)
+  prefer_arrays(candidates, [](const auto&, const ArrayName& name) { return name.split <= ArrayName::kTrain; });
+  prefer_arrays(candidates, [](const NamedArray& array, const auto&) { return array.shape.size() > 1; });
+  prefer_arrays(candidates, [](const auto&, const ArrayName& name) { return name.role == ArrayName::kSamples; });
+  prefer_arrays(candidates, [](const auto&, const ArrayName& name) { return name.rest.empty(); });
+  if (candidates.size() != 1)
     fail(ErrorCode::kData,
          "expected one array of samples in {}, found {}; call it \"images\" or \"x\", as in numpy.savez(file, x=...)",
-         path, list_arrays(found.empty() ? all : found));
-  return *found[0];
+         path, list_arrays(candidates.empty() ? all : candidates));
+  return *candidates[0];
 }
 
-/// Returns the labels of `samples`, or null. `wanted` is an array's name, or empty.
+/// Returns the array with the labels of `samples`, or null. That is the array called `wanted`, or if `wanted` is empty,
+/// the one of the same split with a name such as "labels" or "y". Throws Error(kData) if there are several, or if
+/// `wanted` does not exist.
 const NamedArray* choose_labels(const ArrayList& all, const NamedArray& samples, const std::string& wanted,
                                 const std::string& path) {
   if (wanted == "none") return nullptr;
-  const ArrayName own(samples.name);
+  const ArrayName samples_name(samples.name);
   ArrayList found = arrays_where(all, [&](const NamedArray& array, const ArrayName& name) {
     if (!wanted.empty()) return array.name == wanted;
+    // std::max() makes a name without a split (kNone) count as the training split.
     return &array != &samples && name.role == ArrayName::kLabels &&
-           std::max(name.split, ArrayName::kTrain) == std::max(own.split, ArrayName::kTrain);
+           std::max(name.split, ArrayName::kTrain) == std::max(samples_name.split, ArrayName::kTrain);
   });
-  prefer_arrays(found, [&](const auto&, const ArrayName& name) { return name.rest == own.rest; });
+  prefer_arrays(found, [&](const auto&, const ArrayName& name) { return name.rest == samples_name.rest; });
   if (found.empty() && !wanted.empty())
     fail(ErrorCode::kData, "expected --labels {} to be an .npy file or an array of {}, which holds {}", wanted, path,
          list_arrays(all));
@@ -93,9 +99,10 @@ const NamedArray* choose_labels(const ArrayList& all, const NamedArray& samples,
 
 /// Returns the array of `split` whose name otherwise equals that of `train`, or null.
 const NamedArray* counterpart(const ArrayList& all, const NamedArray& train, ArrayName::Split split) {
-  const ArrayName own(train.name);
+  const ArrayName train_name(train.name);
   const ArrayList found = arrays_where(all, [&](auto&, const ArrayName& name) {
-    return own.split <= ArrayName::kTrain && name.split == split && name.word == own.word && name.rest == own.rest;
+    return train_name.split <= ArrayName::kTrain && name.split == split && name.word == train_name.word &&
+           name.rest == train_name.rest;
   });
   return found.empty() ? nullptr : found[0];
 }
@@ -109,33 +116,48 @@ const NamedArray* counterpart(const ArrayList& all, const NamedArray& train, Arr
        array.text(), path);
 }
 
+/// Guesses from its shape which axes of `array` [samples, ...] are the channels, the height and the width. Throws
+/// Error(kData) if the array is empty, has too large samples, or looks like a table or like signals.
 SampleAxes interpret_axes(const NamedArray& array, const std::string& path) {
   if (array.shape.size() < 2 || array.size() < 1 || array.size() / array.shape[0] > kMaxSampleValues)
     fail(ErrorCode::kData, "expected an array [samples, ...] with 1 to {} values in a sample, found {} in {}",
          kMaxSampleValues, array.text(), path);
-  const std::vector<int64_t> shape(array.shape.begin() + 1, array.shape.end());
-  const int64_t first = shape.front(), last = shape.back(), size = array.size() / array.shape[0];
-  const bool bytes = array.type.bytes == 1;
+  const std::vector<int64_t> shape(array.shape.begin() + 1, array.shape.end());  // of one sample
+  const int64_t first = shape.front();
+  const int64_t last = shape.back();
+  const int64_t size = array.size() / array.shape[0];
+  const bool is_8_bit = array.type.bytes == 1;
   if (shape.size() == 1) return {.channels = first, .names = "[N, coordinates]"};
   if (shape.size() == 2) {
     const auto [shorter, longer] = std::minmax(first, last);
-    if (!bytes && (longer >= 8 * shorter || (shorter < 8 && longer > 2 * shorter))) fail_no_images(array, path);
-    return {1, first, last, false, "[N, height, width]"};
+    const bool is_elongated = longer >= 8 * shorter || (shorter < 8 && longer > 2 * shorter);
+    if (!is_8_bit && is_elongated) fail_no_images(array, path);
+    return {.channels = 1, .height = first, .width = last, .names = "[N, height, width]"};
   }
   if (shape.size() == 3) {
     // Floats must follow SampleUnits::channels_last(). Pixels of an ambiguous shape are NHWC, as is usual in NumPy.
-    const bool channels_last = (last < first && (last < shape[1] || (last <= 4 && shape[1] > 1))) ||
-                               (bytes && last == 3 && first > 1 && first <= 3);
-    const bool ambiguous = (first <= 4) == (last <= 4) && size > first;
-    if (channels_last)
-      return {
-          last, first, shape[1], true, "[N, height, width, channels]", ambiguous ? "the channels may come first" : ""};
-    return {
-        first, shape[1], last, false, "[N, channels, height, width]", ambiguous ? "the channels may come last" : ""};
+    const bool last_axis_is_short = last < first && (last < shape[1] || (last <= 4 && shape[1] > 1));
+    const bool is_tiny_rgb = is_8_bit && last == 3 && first > 1 && first <= 3;
+    const bool ambiguous = (first <= 4) == (last <= 4) && size > first;  // Both ends could be channels, or neither.
+    if (last_axis_is_short || is_tiny_rgb)
+      return {.channels = last,
+              .height = first,
+              .width = shape[1],
+              .channels_last = true,
+              .names = "[N, height, width, channels]",
+              .hint = ambiguous ? "the channels may come first" : ""};
+    return {.channels = first,
+            .height = shape[1],
+            .width = last,
+            .names = "[N, channels, height, width]",
+            .hint = ambiguous ? "the channels may come last" : ""};
   }
-  const size_t rank = shape.size() - (last == 1);  // volumes may end in a channel axis
-  return {size / shape[rank - 2] / shape[rank - 1], shape[rank - 2], shape[rank - 1], false,
-          "[N, channels..., height, width]"};
+  // A volume: all axes before the height are folded into the channels. A trailing axis of size 1 is ignored.
+  const size_t rank = last == 1 ? shape.size() - 1 : shape.size();
+  const int64_t height = shape[rank - 2];
+  const int64_t width = shape[rank - 1];
+  return {
+      .channels = size / height / width, .height = height, .width = width, .names = "[N, channels..., height, width]"};
 }
 
 /// Returns the image_key() of each sample.
@@ -165,7 +187,9 @@ std::vector<Window> channel_ranges(const std::vector<ArraySplit>& splits, const 
   for (const ArraySplit& split : splits) {
     const SampleReader& reader = *split.reader;
     const int64_t pixels = split.raw.height * split.raw.width;
-    int64_t nans = 0, infinities = 0, first = -1;
+    int64_t nans = 0;
+    int64_t infinities = 0;
+    int64_t first_bad_sample = -1;
     for (int64_t n = 0; n < reader.count(); ++n)
       for (int64_t c = 0; c < split.raw.channels; ++c)
         for (int64_t i = c * pixels; i < (c + 1) * pixels; ++i) {
@@ -173,13 +197,13 @@ std::vector<Window> channel_ranges(const std::vector<ArraySplit>& splits, const 
           ranges[c] = {std::min(ranges[c].low, value), std::max(ranges[c].high, value)};
           if (std::abs(value) <= FLT_MAX) continue;
           ++(std::isnan(value) ? nans : infinities);
-          if (first < 0) first = n;
+          if (first_bad_sample < 0) first_bad_sample = n;
         }
-    if (first >= 0)
+    if (first_bad_sample >= 0)
       fail(ErrorCode::kData,
            "expected finite float32 values, found {} NaN and {} infinite ones in {} of {}, the first in sample {}; "
            "remove those samples, or replace the values with numpy.nan_to_num()",
-           nans, infinities, split.samples->text(), path, first);
+           nans, infinities, split.samples->text(), path, first_bad_sample);
   }
   return ranges;
 }
@@ -198,26 +222,32 @@ bool lies_within(const Window& inner, const Window& outer) {
   return inner.low >= outer.low && inner.high <= outer.high;
 }
 
-/// Returns the window of each channel of float samples.
+/// Chooses for each channel of float samples the window (range of values) that is scaled to [-1, 1], and explains the
+/// choice in `findings`. `ranges` are the channels' extremes. In order of preference, the window is --window, the range
+/// of a one-byte type, a usual range of float images, or the channel's own range. If it must not depend on the data, it
+/// is [-1, 1], and values outside that throw Error(kData).
 std::vector<Window> float_windows(const std::vector<Window>& ranges, const ElementType& type, const SampleAxes& axes,
                                   const std::string& path, const ReadOptions& options, Findings& findings,
                                   PixelInfo& info) {
-  const Window all = overall_range(ranges);
-  const auto common = [&](const Window& window, const char* why) {
+  const Window overall = overall_range(ranges);
+  const auto for_all_channels = [&](const Window& window, const char* why) {
     findings.push_back({Finding::kPixels,
                         fmt::format("Values from {:g} to {:g} ({}) are scaled to [-1, 1]{}.", window.low, window.high,
-                                    why, lies_within(all, window) ? "" : "; values outside are clipped")});
+                                    why, lies_within(overall, window) ? "" : "; values outside are clipped")});
     return std::vector(ranges.size(), window);
   };
-  if (const Window* window = options.fixed_window()) return common(*window, "--window");
-  if (type.bytes == 1) return common(byte_range(type), "the range of their type");
-  if (!options.data_dependent && lies_within(all, {-1, 1})) return common({-1, 1}, "the default window");
+  if (const Window* window = options.fixed_window()) return for_all_channels(*window, "--window");
+  if (type.bytes == 1) return for_all_channels(byte_range(type), "the range of their type");
+  if (!options.data_dependent && lies_within(overall, {-1, 1})) return for_all_channels({-1, 1}, "the default window");
   check_may_use_data(options, path);
   // One window for all channels preserves the colors of images.
-  for (const Window usual : {Window{0, 1}, Window{-1, 1}, Window{0, 255}})
-    if (axes.is_image() && lies_within(all, usual) && 2 * (all.high - all.low) > usual.high - usual.low &&
-        std::ranges::all_of(ranges, [&](Window one) { return 4 * (one.high - one.low) > usual.high - usual.low; }))
-      return common(usual, "the usual range of float images");
+  for (const Window usual : {Window{0, 1}, Window{-1, 1}, Window{0, 255}}) {
+    const double width = usual.high - usual.low;
+    const bool fills_half = lies_within(overall, usual) && 2 * (overall.high - overall.low) > width;
+    const auto fills_quarter = [&](Window range) { return 4 * (range.high - range.low) > width; };
+    if (axes.is_image() && fills_half && std::ranges::all_of(ranges, fills_quarter))
+      return for_all_channels(usual, "the usual range of float images");
+  }
   std::vector<std::string> texts;
   for (size_t c = 0; c < std::min<size_t>(ranges.size(), 8); ++c)
     texts.push_back(fmt::format("{:g} to {:g}", ranges[c].low, ranges[c].high));
@@ -228,11 +258,14 @@ std::vector<Window> float_windows(const std::vector<Window>& ranges, const Eleme
   return ranges;
 }
 
+/// Sets up each split to decode its samples as float32 in [-1, 1]. Throws Error(kUsage) if `options` ask for another
+/// size or number of channels, since float samples are not resized.
 void read_as_floats(std::vector<ArraySplit>& splits, const SampleAxes& axes, const std::string& path,
                     const ReadOptions& options, Findings& findings) {
-  if ((options.size > 0 &&
-       (options.size != axes.height || (options.width > 0 ? options.width : options.size) != axes.width)) ||
-      (options.channels > 0 && options.channels != axes.channels))
+  const int64_t wanted_width = options.width > 0 ? options.width : options.size;
+  const bool changes_size = options.size > 0 && (options.size != axes.height || wanted_width != axes.width);
+  const bool changes_channels = options.channels > 0 && options.channels != axes.channels;
+  if (changes_size || changes_channels)
     fail(ErrorCode::kUsage, "--size and --channels apply to images, but {} in {} is read as float samples; remove them",
          splits[0].samples->text(), path);
   const std::vector<Window> windows = float_windows(channel_ranges(splits, path), splits[0].samples->type, axes, path,
@@ -250,53 +283,63 @@ void read_as_floats(std::vector<ArraySplit>& splits, const SampleAxes& axes, con
   }
 }
 
-/// Returns the window of integer pixels.
+/// Chooses the range of integer values that is mapped to 0..255, and explains the choice in `findings`. In order of
+/// preference, it is the range of a one-byte type, --window, 0..255 if all values fit, or percentiles of the values.
 Window pixel_window(std::vector<ArraySplit>& splits, const std::string& path, const ReadOptions& options,
                     Findings& findings) {
   const ElementType& type = splits[0].samples->type;
-  const auto fixed = [&](const Window& window, const char* why) {
+  const auto reported = [&](const Window& window, const char* why) {
     findings.push_back({Finding::kPixels, fmt::format("The {} values from {:g} to {:g} ({}) were mapped to 0..255.",
                                                       type.name(), window.low, window.high, why)});
     return window;
   };
   if (type.bytes == 1)
-    return type.kind == ElementType::kUnsigned ? byte_range(type) : fixed(byte_range(type), "the range of their type");
-  if (const Window* window = options.fixed_window()) return fixed(*window, "--window");
-  if (lies_within(overall_range(channel_ranges(splits, path)), {0, 255})) return fixed({0, 255}, "there are no others");
+    return type.kind == ElementType::kUnsigned ? byte_range(type)
+                                               : reported(byte_range(type), "the range of their type");
+  if (const Window* window = options.fixed_window()) return reported(*window, "--window");
+  if (lies_within(overall_range(channel_ranges(splits, path)), {0, 255}))
+    return reported({0, 255}, "there are no others");
   const SampleReader& train = *splits[0].reader;
-  const int64_t values = train.count() * train.size(), step = values / kWindowSamples + 1;
+  const int64_t values = train.count() * train.size();
+  const int64_t step = values / kWindowSamples + 1;
   std::vector<float> sample;
-  for (int64_t i = 0; i < values; i += step)  // the jitter keeps the step from following the columns
-    if (const int64_t at = i + std::ssize(sample) * 7919 % step; at < values)
-      sample.push_back(static_cast<float>(train.value(at / train.size(), at % train.size())));
+  for (int64_t i = 0; i < values; i += step) {
+    // Without this jitter, a step that is a multiple of the width would always hit the same column.
+    constexpr int64_t kPrime = 7919;
+    const int64_t at = i + std::ssize(sample) * kPrime % step;
+    if (at < values) sample.push_back(static_cast<float>(train.value(at / train.size(), at % train.size())));
+  }
   const double levels = std::ldexp(1, 8 * static_cast<int>(type.bytes));
   const double lowest = type.kind == ElementType::kSigned ? -levels / 2 : 0;
   return percentile_window(std::move(sample), {lowest, lowest + levels - 1}, options, path, findings,
                            splits[0].raw.pixel_info);
 }
 
+/// Sets up each split to decode its integer samples as 8-bit pixels. uint8 is copied, and other types are mapped to
+/// 0..255 by pixel_window().
 void read_as_pixels(std::vector<ArraySplit>& splits, const std::string& path, const ReadOptions& options,
                     Findings& findings) {
   const Window window = pixel_window(splits, path, options, findings);
-  const bool deep = splits[0].samples->type.bytes > 1;
-  if (options.fixed_window() && !deep)
+  const bool is_multibyte = splits[0].samples->type.bytes > 1;
+  if (options.fixed_window() && !is_multibyte)
     findings.push_back({Finding::kPixels, "--window has no effect, because the images have 8 bits."});
-  if (deep && window != Window{0, 255}) splits[0].raw.pixel_info.window = window;
+  if (is_multibyte && window != Window{0, 255}) splits[0].raw.pixel_info.window = window;
   for (ArraySplit& split : splits) {
-    const bool plain = split.samples->type.kind == ElementType::kUnsigned && split.samples->type.bytes == 1;
-    if (plain) split.raw.keys = nullptr;  // the pixels give the same keys, faster
-    split.raw.image = [reader = split.reader, window, plain](int64_t index, uint8_t* pixels) {
-      if (plain) return reader->copy(index, pixels);
+    const bool is_uint8 = split.samples->type.kind == ElementType::kUnsigned && split.samples->type.bytes == 1;
+    if (is_uint8) split.raw.keys = nullptr;  // the pixels give the same keys, faster
+    split.raw.image = [reader = split.reader, window, is_uint8](int64_t index, uint8_t* pixels) {
+      if (is_uint8) return reader->copy(index, pixels);
       for (int64_t i = 0; i < reader->size(); ++i) pixels[i] = window_pixel(reader->value(index, i), window);
     };
   }
 }
 
-/// Records the range of values, and warns if it differs between splits or samples, or does not suit the window. Looks
-/// at a part of each split.
+/// Examines a subsample of each split, and records the range of its values. Warns if the training and test splits
+/// differ in that range, or if many samples use so little of the window that they would look uniform.
 void survey_values(std::vector<ArraySplit>& splits, const SampleAxes& axes, const ReadOptions& options,
                    Findings& findings) {
-  constexpr int64_t kSamples = 256, kValues = 1 << 14;
+  constexpr int64_t kSamples = 256;     // roughly how many samples of a split are examined, at an odd step
+  constexpr int64_t kValues = 1 << 14;  // likewise, how many values of a sample
   const ElementType& type = splits[0].samples->type;
   const auto sample_ranges = [](const SampleReader& reader) {
     std::vector<Window> ranges;
@@ -308,24 +351,25 @@ void survey_values(std::vector<ArraySplit>& splits, const SampleAxes& axes, cons
     return ranges;
   };
   const std::vector<Window> ranges = sample_ranges(*splits[0].reader);
-  const Window all = overall_range(ranges);
-  if (type.bytes > 1) splits[0].raw.pixel_info.values = rounded_range(all);
+  const Window overall = overall_range(ranges);
+  if (type.bytes > 1) splits[0].raw.pixel_info.values = rounded_range(overall);
   if (splits.size() > 1)
     for (const std::string& difference : pixel_differences(
-             {.values = rounded_range(all)}, "the training split",
+             {.values = rounded_range(overall)}, "the training split",
              {.values = rounded_range(overall_range(sample_ranges(*splits[1].reader)))}, "its test split"))
       findings.push_back({Finding::kDoubtfulPixels, difference});
   if (type.kind == ElementType::kBool || !(axes.is_image() || options.fixed_window())) return;
   const Window window = splits[0].raw.is_float() ? overall_range(splits[0].raw.windows)
                                                  : splits[0].raw.pixel_info.window.value_or(byte_range({}));
-  const auto narrow = std::ranges::count_if(ranges, [&](const Window& range) { return uses_little_of(range, window); });
-  if (axes.is_image() ? 5 * narrow >= std::ssize(ranges) : uses_little_of(all, window))
+  const auto narrow_samples =
+      std::ranges::count_if(ranges, [&](const Window& range) { return uses_little_of(range, window); });
+  if (axes.is_image() ? 5 * narrow_samples >= std::ssize(ranges) : uses_little_of(overall, window))
     findings.push_back(
         {Finding::kDoubtfulPixels,
          fmt::format(
              "{} of {} samples examined cover less than a twelfth of the window {:g}:{:g}, and are nearly uniform; "
              "check that all have the same units and bit depth, and that the window suits them",
-             narrow, ranges.size(), window.low, window.high)});
+             narrow_samples, ranges.size(), window.low, window.high)});
 }
 
 // ---- Labels ---------------------------------------------------------------------------------------------------------
@@ -337,30 +381,36 @@ using ArrayLabel = std::pair<int64_t, std::string>;
 std::vector<ArrayLabel> read_array_labels(const NamedArray& array, int64_t count, std::optional<int64_t> column,
                                           const std::string& path) {
   const ArrayElements elements(array, path);
-  const bool list = array.size() == count && std::ranges::count(array.shape, count) > 0;
-  if (!list && (array.shape.size() != 2 || array.shape[0] != count || array.shape[1] < 1))
+  const bool is_flat = array.size() == count && std::ranges::count(array.shape, count) > 0;  // one value per sample
+  if (!is_flat && (array.shape.size() != 2 || array.shape[0] != count || array.shape[1] < 1))
     fail(ErrorCode::kData,
          "expected {} labels, one for each sample, found {} in {}; choose others with --labels NAME, or --labels none",
          count, array.text(), path);
-  const int64_t columns = list ? 1 : array.shape[1];
-  const std::vector<int64_t> strides = list ? std::vector<int64_t>{1, 0} : array.strides();
+  const int64_t columns = is_flat ? 1 : array.shape[1];
+  const std::vector<int64_t> strides = is_flat ? std::vector<int64_t>{1, 0} : array.strides();
   if (column && *column >= columns)
     fail(ErrorCode::kData, "expected a column below {} of {} in {}, got {}", columns, array.text(), path, *column);
   std::vector<ArrayLabel> labels;
   for (int64_t n = 0; n < count; ++n) {
     const auto at = [&](int64_t k) { return n * strides[0] + k * strides[1]; };
-    if (!list && !column) {
-      int64_t ones = 0, zeros = 0, hot = 0;
+    if (!is_flat && !column) {  // Without a chosen column, a matrix must be one-hot.
+      int64_t ones = 0;
+      int64_t zeros = 0;
+      int64_t hot_column = 0;
       for (int64_t k = 0; k < columns && array.type.is_number(); ++k) {
-        zeros += elements.number(at(k)) == 0;
-        if (elements.number(at(k)) == 1) ++ones, hot = k;
+        const double value = elements.number(at(k));
+        if (value == 0) ++zeros;
+        if (value == 1) {
+          ++ones;
+          hot_column = k;
+        }
       }
       if (ones != 1 || zeros != columns - 1)
         fail(ErrorCode::kData,
              "expected one class for each sample, but row {} of {} in {} is not one-hot; "
              "choose a column with --labels {}:0 to {}:{}, or pass --labels none",
              n, array.text(), path, shell_quote(array.name), shell_quote(array.name), columns - 1);
-      labels.emplace_back(hot, "");
+      labels.emplace_back(hot_column, "");
     } else if (array.type.is_string()) {
       labels.emplace_back(0, normalized_name(elements.string(at(column.value_or(0)))));
     } else {
@@ -376,25 +426,28 @@ std::vector<ArrayLabel> read_array_labels(const NamedArray& array, int64_t count
   return labels;
 }
 
-/// Turns `labels` from indices into the names `from` to indices into the names `to`.
+/// Renumbers the test split's `labels`, which index its own class names `from`, to index the training split's class
+/// names `to`. Throws Error(kData) if a label is out of range, or if its class is missing from `to`.
 void renumber(std::vector<ArrayLabel>& labels, const NamedArray& from, const NamedArray& to, const std::string& path) {
-  const std::vector<std::string> own = read_class_names(from, path), names = read_class_names(to, path);
-  if (own == names) return;
+  const std::vector<std::string> from_names = read_class_names(from, path);
+  const std::vector<std::string> to_names = read_class_names(to, path);
+  if (from_names == to_names) return;
   std::map<std::string_view, int64_t> indices;
-  for (int64_t i = 0; i < std::ssize(names); ++i) indices.emplace(names[i], i);
+  for (int64_t i = 0; i < std::ssize(to_names); ++i) indices.emplace(to_names[i], i);
   for (ArrayLabel& label : labels) {
-    if (label.first < 0 || label.first >= std::ssize(own))
-      fail(ErrorCode::kData, "expected labels from 0 to {} for {} in {}, found {}", std::ssize(own) - 1, from.text(),
-           path, label.first);
-    const auto found = indices.find(own[label.first]);
+    if (label.first < 0 || label.first >= std::ssize(from_names))
+      fail(ErrorCode::kData, "expected labels from 0 to {} for {} in {}, found {}", std::ssize(from_names) - 1,
+           from.text(), path, label.first);
+    const auto found = indices.find(from_names[label.first]);
     if (found == indices.end())
       fail(ErrorCode::kData, "class \"{}\" of the test split of {} is not among the classes of the training split",
-           own[label.first], path);
+           from_names[label.first], path);
     label.first = found->second;
   }
 }
 
-/// Sets the index of each of the `classes` to its label, which is an index into `names`. Returns the names.
+/// Numbers the classes of a dataset that lists their `names`: `classes` then maps each integer label to itself. Returns
+/// the names. Throws Error(kData) if a label is not an index into them.
 std::vector<std::string> number_listed_classes(std::map<ArrayLabel, int32_t>& classes, const NamedArray& names,
                                                const std::string& path) {
   const int64_t lowest = classes.begin()->first.first;
@@ -407,7 +460,8 @@ std::vector<std::string> number_listed_classes(std::map<ArrayLabel, int32_t>& cl
   return class_names;
 }
 
-/// Numbers the `classes` from 0 in the order of their labels. Returns the labels as their names.
+/// Numbers the classes of a dataset without a list of names: `classes` then maps the sorted labels to 0, 1, ... Returns
+/// the labels, as text, for the class names. `strings` is true if the labels are strings, and not integers.
 std::vector<std::string> number_unlisted_classes(std::map<ArrayLabel, int32_t>& classes, bool strings,
                                                  Findings& findings) {
   const int64_t lowest = classes.begin()->first.first;
@@ -451,8 +505,9 @@ void assign_labels(std::vector<ArraySplit>& splits, const NamedArray* names, con
 
 // ---- Masks, attributes and groups -----------------------------------------------------------------------------------
 
-/// Returns the array called `wanted` or, if that is empty, the only one with `role` for `samples`; else null. `flag`
-/// is where `wanted` comes from.
+/// Returns the array with the masks, groups or attributes (`role`) of `samples`, or null. That is the array called
+/// `wanted`, or if `wanted` is empty, the one of the same split whose name suggests the role. Throws Error(kData),
+/// naming the command-line `flag`, if there are several, or if `wanted` does not exist.
 const NamedArray* choose_annotation(const ArrayList& all, const NamedArray& samples, ArrayName::Role role,
                                     const std::string& wanted, const char* flag, const std::string& path) {
   if (wanted == "none" || wanted == "last-channel") return nullptr;
@@ -491,30 +546,34 @@ struct ChosenArrays {
   SampleAxes axes;  ///< of `samples`
 };
 
-/// Chooses among `arrays` by their names, types and shapes. Throws Error(kData), naming `path`, if that is ambiguous.
+/// Decides which of `arrays` hold the samples, labels, class names, masks, groups and attributes of the training split,
+/// by their names, types and shapes. Throws Error(kData), naming `path`, if that is ambiguous.
 ChosenArrays choose_arrays(const std::vector<NamedArray>& arrays, const std::string& path, const ReadOptions& options) {
   ChosenArrays chosen;
   auto& [all, samples, labels, column, class_names, masks, groups, attributes, axes] = chosen;
-  for (const NamedArray& array :
-       arrays)  // `agon sample` writes the latent vectors and their labels beside its samples.
-    if (const size_t rank = array.shape.size();
-        arrays.size() == 1 || !((array.name == "latents" && rank == 2) || (array.name == "latent_labels" && rank == 1)))
-      all.push_back(&array);
-  std::string wanted;
-  std::tie(wanted, column) = split_column(options.labels);
-  samples = &choose_samples(all, wanted, path);
-  labels = choose_labels(all, *samples, wanted, path);
+  for (const NamedArray& array : arrays) {
+    // Skip the latent vectors and their labels, which `agon sample` writes beside its samples.
+    const size_t rank = array.shape.size();
+    const bool is_latent = (array.name == "latents" && rank == 2) || (array.name == "latent_labels" && rank == 1);
+    if (arrays.size() == 1 || !is_latent) all.push_back(&array);
+  }
+  std::string label_name;
+  std::tie(label_name, column) = split_column(options.labels);
+  samples = &choose_samples(all, label_name, path);
+  labels = choose_labels(all, *samples, label_name, path);
   masks = choose_annotation(all, *samples, ArrayName::kMasks, options.masks, "--masks", path);
   groups = choose_annotation(all, *samples, ArrayName::kGroups, options.group_column, "--group-column", path);
   for (const std::string& name : split_list(options.attributes + ","))
-    if (const NamedArray* one = choose_annotation(all, *samples, ArrayName::kAttributes, name, "--attributes", path))
-      attributes.push_back(one);
+    if (const NamedArray* attribute =
+            choose_annotation(all, *samples, ArrayName::kAttributes, name, "--attributes", path))
+      attributes.push_back(attribute);
   // Segmentation and regression sets call their targets labels, too.
   if (labels && !masks && labels->shape.size() > 2 && labels->size() > labels->shape[0])
     masks = std::exchange(labels, nullptr);
   if (labels && std::ranges::count(attributes, labels) > 0) labels = nullptr;
   if (options.masks == "none") masks = nullptr;
   for (const NamedArray* array : all)
+    // Integer labels may come with an array of class names. The first such array counts.
     if (!class_names && labels && labels->type.is_number() && !column && array->type.is_string() &&
         ArrayName(array->name).role == ArrayName::kClassNames)
       class_names = array;
@@ -531,23 +590,27 @@ ChosenArrays choose_arrays(const std::vector<NamedArray>& arrays, const std::str
 /// Reads the masks, groups, attributes and soft labels of the `splits`, and adds their arrays to `used`.
 void read_array_annotations(const ChosenArrays& chosen, std::vector<ArraySplit>& splits, MaskDecoder& decoder,
                             const std::string& path, const ReadOptions& options, ArrayList& used, Findings& findings) {
-  const ArrayList &all = chosen.all, &attributes = chosen.attributes;
-  const NamedArray &samples = *chosen.samples, *labels = splits[0].labels, *masks = chosen.masks,
-                   *groups = chosen.groups;
+  const ArrayList& all = chosen.all;
+  const ArrayList& attributes = chosen.attributes;
+  const NamedArray& samples = *chosen.samples;
+  const NamedArray* labels = splits[0].labels;
+  const NamedArray* masks = chosen.masks;
+  const NamedArray* groups = chosen.groups;
   const auto attribute_names = std::ranges::find_if(all, [&](const NamedArray* array) {
     return ArrayName(array->name).role == ArrayName::kAttributeNames && array->type.is_string() && !attributes.empty();
   });
   const NamedArray* const names = used.emplace_back(attribute_names == all.end() ? nullptr : *attribute_names);
   for (ArraySplit& split : splits) {
-    const auto own = [&](const NamedArray* array) {
+    // Returns this split's version of an array of the training split, or null, and marks that version as used.
+    const auto use_for_split = [&](const NamedArray* array) {
       const bool is_train = split.samples == &samples;
       return used.emplace_back(!array || is_train ? array
                                                   : counterpart(all, *array, ArrayName(split.samples->name).split));
     };
-    if (const NamedArray* array = own(masks)) read_masks(*array, decoder, split.raw, path);
-    if (const NamedArray* array = own(groups)) read_groups(*array, split.raw, path);
+    if (const NamedArray* array = use_for_split(masks)) read_masks(*array, decoder, split.raw, path);
+    if (const NamedArray* array = use_for_split(groups)) read_groups(*array, split.raw, path);
     ArrayList columns;
-    std::ranges::transform(attributes, std::back_inserter(columns), own);
+    std::ranges::transform(attributes, std::back_inserter(columns), use_for_split);
     if (std::ranges::count(columns, nullptr) == 0)
       read_attributes(columns, names, /*are_named=*/!options.attributes.empty(), split.raw, path);
   }
@@ -569,32 +632,37 @@ bool holds_conditions(const NamedArray& array, const ReadOptions& options) {
   return name.word == wanted.word && name.rest == wanted.rest && array.shape.size() > 2;
 }
 
-/// Reads the conditions among `arrays` as a dataset of their own, and pairs its splits with those of the others.
+/// Reads `arrays` that include condition images. The conditions are read as a separate dataset, whose splits are then
+/// attached to those of the images. Throws Error(kData) if the counts differ, or if either holds floats.
 RawSource read_paired_arrays(const std::vector<NamedArray>& arrays, const std::string& path,
                              const ReadOptions& options) {
   std::vector<NamedArray> others, conditions;
   for (const NamedArray& array : arrays) (holds_conditions(array, options) ? conditions : others).push_back(array);
+  // Rename the conditions, so that read_arrays() takes them for the images of their split.
   for (NamedArray& array : conditions)
     array.name = std::array{"images", "train_images", "test_images", "val_images"}[ArrayName(array.name).split];
   RawSource source = read_arrays(others, path, options);
-  RawSource paired = read_arrays(conditions, "the conditions of " + path,
-                                 {.window = options.window, .data_dependent = options.data_dependent, .masks = "none"});
+  RawSource condition_source =
+      read_arrays(conditions, "the conditions of " + path,
+                  {.window = options.window, .data_dependent = options.data_dependent, .masks = "none"});
   for (size_t i = 0; i < source.splits().size(); ++i) {
-    RawSplit &split = *source.splits()[i], *own = i < paired.splits().size() ? paired.splits()[i] : nullptr;
-    if (!own || own->count != split.count)
+    RawSplit& split = *source.splits()[i];
+    RawSplit* condition_split = i < condition_source.splits().size() ? condition_source.splits()[i] : nullptr;
+    if (!condition_split || condition_split->count != split.count)
       fail(ErrorCode::kData, "expected a condition for each of the {} {} images in {}, found {}", split.count,
-           i == 0 ? "training" : "test", path, own ? own->count : 0);
-    if (own->is_float() || split.is_float())
+           i == 0 ? "training" : "test", path, condition_split ? condition_split->count : 0);
+    if (condition_split->is_float() || split.is_float())
       fail(ErrorCode::kData,
            "expected images and conditions of integers in {}, found floats; save both as uint8, or append the "
            "conditions to the images as their last channels",
            path);
-    split.conditions = std::make_shared<RawSplit>(*own);
+    split.conditions = std::make_shared<RawSplit>(*condition_split);
   }
   return source;
 }
 
-/// Treats a label array that holds attributes as attributes. Throws Error(kData) if either is an identifier.
+/// Moves the label array to the attributes if it holds no classes; see holds_attributes(). Throws Error(kData) if the
+/// name of a label or attribute array suggests that it identifies people.
 void settle_labels_and_attributes(ChosenArrays& chosen, const std::string& path, const ReadOptions& options) {
   const bool labels_are_attributes = chosen.labels && !chosen.column && holds_attributes(*chosen.labels, path);
   if (labels_are_attributes) chosen.attributes.push_back(std::exchange(chosen.labels, nullptr));
@@ -642,15 +710,15 @@ const NamedArray* find_test_class_names(const ChosenArrays& chosen) {
   return found.empty() ? nullptr : found[0];
 }
 
-/// Adds a finding about the arrays that are not `used`. Returns true if they are more than the samples' provenance.
+/// Adds a finding that lists the arrays that are not `used`. Returns true if there are any besides "provenance".
 bool note_unused_arrays(const ChosenArrays& chosen, const ArrayList& used, Findings& findings) {
   ArrayList unused = chosen.all;
   std::erase_if(unused, [&](const NamedArray* array) { return std::ranges::count(used, array) > 0; });
   if (!unused.empty())
     findings.push_back({Finding::kLayout, fmt::format("Not used: {}{}.", list_arrays(unused),
                                                       chosen.labels ? "" : "; --labels NAME selects labels")});
-  return std::ranges::any_of(unused,
-                             [](const NamedArray* one) { return one->name != "provenance" || !one->type.is_string(); });
+  return std::ranges::any_of(
+      unused, [](const NamedArray* array) { return array->name != "provenance" || !array->type.is_string(); });
 }
 
 }  // namespace
@@ -677,8 +745,11 @@ RawSource read_arrays(const std::vector<NamedArray>& arrays, const std::string& 
     open_array_split(split, chosen, path, findings);
     used.insert(used.end(), {split.samples, split.labels});
   }
-  const bool pixels = !samples.type.is_float() && axes.is_image();
-  pixels ? read_as_pixels(splits, path, options, findings) : read_as_floats(splits, axes, path, options, findings);
+  const bool holds_pixels = !samples.type.is_float() && axes.is_image();
+  if (holds_pixels)
+    read_as_pixels(splits, path, options, findings);
+  else
+    read_as_floats(splits, axes, path, options, findings);
   survey_values(splits, axes, options, findings);
   if (labels) {
     const NamedArray* const test_names = find_test_class_names(chosen);
@@ -688,7 +759,7 @@ RawSource read_arrays(const std::vector<NamedArray>& arrays, const std::string& 
 
   MaskDecoder decoder(options);
   read_array_annotations(chosen, splits, decoder, path, options, used, findings);
-  const bool may_hide_mask = pixels && !chosen.masks && options.masks.empty() && axes.channels > 1;
+  const bool may_hide_mask = holds_pixels && !chosen.masks && options.masks.empty() && axes.channels > 1;
   if (may_hide_mask) warn_about_mask_channel(*splits[0].reader, axes, findings);
 
   const bool has_unused_arrays = note_unused_arrays(chosen, used, findings);

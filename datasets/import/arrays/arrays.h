@@ -9,8 +9,8 @@
 
 namespace agon {
 
-/// Lists the arrays of one .npy, .npz, HDF5 or safetensors file, with the class_names in the metadata of the last as an
-/// array of strings. Throws Error(kData) if it is malformed.
+/// Lists the arrays of one .npy, .npz, HDF5 or safetensors file. Class names in the metadata of a safetensors file
+/// become an array of strings, "class_names". Throws Error(kData) if the file is malformed.
 std::vector<NamedArray> arrays_in_file(const std::filesystem::path& path);
 
 /// Creates a dataset from the arrays of the source `path`, choosing samples, labels, annotations and splits by their

@@ -24,13 +24,16 @@
 namespace agon {
 namespace {
 
-/// Runs an entry point of the plugin and returns its output, which the file declares to have `bytes` bytes.
+/// Runs `call`, an entry point of the HDF5 plugin, in a child process with a CPU time limit, and returns what it writes
+/// to the file descriptor `out`. `bytes` is the expected size of that output, which goes to a temporary file if it does
+/// not fit into memory. Throws Error(kData) if the call fails or crashes, and Error(kRun) if it cannot start or write.
 FileBytes call_hdf5(const std::string& path, uint64_t bytes, const std::function<bool(int out)>& call) {
   std::optional<TemporaryFile> disk;
   if (!SampleBuffer::fits_in_memory(bytes)) disk.emplace("an array of " + path);
   const int out = disk ? fcntl(disk->descriptor(), F_DUPFD_CLOEXEC, 0) : memfd_create("agon-hdf5", MFD_CLOEXEC);
   const std::shared_ptr<void> closer(nullptr, [out](void*) { close(out); });
   const uint64_t size = std::filesystem::file_size(path);
+  // Allow 10 s, plus 1 s for each MB of the file, plus 1 s for each 50 MB of output.
   const rlim_t seconds = 10 + size / 1'000'000 + std::min(bytes, kMaxHdf5Compression * size) / 50'000'000;
   const pid_t child = out < 0 ? -1 : fork();
   if (child < 0) fail(ErrorCode::kRun, "cannot start a process to read {}: {}", path, std::strerror(errno));
@@ -82,7 +85,7 @@ std::vector<NamedArray> list_hdf5(const std::string& path) {
     } else if (entry.at("type") != "strings") {
       array.type = ElementType::from_numpy(entry.at("type").get<std::string>());
       array.load = reader(std::max<int64_t>(0, array.size()) * array.type.bytes);
-    } else {  // their length is known only after reading them
+    } else {  // Strings are read now, because their length is known only then. Each ends in a zero byte.
       const FileBytes output = array.load();
       std::vector<std::string_view> strings;
       for (std::string_view rest = hdf5_text(output); rest.ends_with('\0');

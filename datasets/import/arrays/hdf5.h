@@ -11,9 +11,9 @@ namespace agon {
 /// the type kOther. Throws Error(kData) if the file is malformed or this build has no HDF5 plugin.
 std::vector<NamedArray> list_hdf5(const std::string& path);
 
-/// Limits the size of a dataset, relative to what the file stores. gzip does not reach it.
+/// Limits the ratio of an HDF5 dataset's size to the bytes that the file stores for it. gzip cannot compress this well.
 constexpr uint64_t kMaxHdf5Compression = 2000;
-/// Is added to errno to give the exit status of a process in which the plugin cannot write its result.
+/// Encodes write errors: if the plugin cannot write its result, its process exits with kHdf5WriteError + errno.
 constexpr int kHdf5WriteError = 64;
 
 /// Lists the entry points of the HDF5 plugin. Each writes its result to `out` and returns true, or writes the reason

@@ -12,8 +12,8 @@ namespace agon {
 struct SampleAxes {
   int64_t channels = 1, height = 1, width = 1;
   bool channels_last = false;
-  std::string names;  ///< of the array's axes
-  std::string hint;   ///< how to get another interpretation, if one is plausible
+  std::string names;  ///< the interpretation for messages, such as "[N, height, width]"
+  std::string hint;   ///< mentions another interpretation, if one is plausible
 
   bool is_image() const { return height > 1 && channels <= 4; }
 };
@@ -21,12 +21,14 @@ struct SampleAxes {
 /// Reads the samples of an array in the order [channels, height, width].
 class SampleReader {
  public:
+  /// Loads `array` [samples, ...], and computes where each value of a sample is stored. Throws like ArrayElements.
   SampleReader(const NamedArray& array, const SampleAxes& axes, const std::string& path)
       : elements_(array, path), count_(array.shape[0]), stride_(array.strides()[0]), offsets_{0} {
     std::vector<size_t> order(array.shape.size() - 1);
     std::iota(order.begin(), order.end(), 1);
     if (axes.channels_last) std::rotate(order.begin(), order.end() - 1, order.end());
     const std::vector<int64_t> strides = array.strides();
+    // Expand the offsets one axis at a time, from the slowest axis of the output to the fastest.
     for (const size_t axis : order) {
       std::vector<int64_t> finer;
       for (const int64_t offset : offsets_)
@@ -49,8 +51,9 @@ class SampleReader {
 
  private:
   ArrayElements elements_;
-  int64_t count_, stride_;
-  std::vector<int64_t> offsets_;
+  int64_t count_;
+  int64_t stride_;                // elements from one sample to the next
+  std::vector<int64_t> offsets_;  // [size()]: where each value lies, relative to the sample's first element
   bool is_contiguous_;
 };
 

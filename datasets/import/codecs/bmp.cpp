@@ -49,7 +49,8 @@ bool has_supported_encoding(const Bmp& bmp) {
   }
 }
 
-/// Sets bmp.masks to those in the file, or to the default ones.
+/// Sets bmp.masks, which select the bits of each color in a pixel, from the file or to the defaults. Throws
+/// Error(kData) if a mask is not contiguous or has more than 8 bits.
 void read_bmp_bit_fields(Bmp& bmp, uint64_t info_bytes, const DecodeJob& job) {
   bmp.masks =
       bmp.bits == 16 ? std::array<uint32_t, 4>{0x7c00, 0x3e0, 0x1f} : std::array<uint32_t, 4>{0xff0000, 0xff00, 0xff};
@@ -81,6 +82,8 @@ uint64_t read_bmp_palette(Bmp& bmp, std::string_view file, uint64_t info_bytes, 
   return offset;
 }
 
+/// Parses the file header, the info header and the palette. The offsets are those of BITMAPINFOHEADER, or of OS/2's
+/// BITMAPCOREHEADER, which has 16-bit sizes. Throws Error(kData) if the file is corrupt or its encoding unsupported.
 Bmp read_bmp_headers(const DecodeJob& job) {
   const std::string_view file = job.file();
   const uint64_t info_bytes = integer_at(file, kBmpFileHeaderBytes, 4);
@@ -113,15 +116,18 @@ std::vector<uint8_t> expand_bmp_runs(const Bmp& bmp, const DecodeJob& job) {
     if (at >= bmp.data.size()) job.corrupt("unexpected end of file");
     return static_cast<uint8_t>(bmp.data[at++]);
   };
+  // Writes pixel `i` of a run. With 4 bits per pixel, the high and the low half of `byte` alternate.
   const auto put = [&](int byte, int i) {
     if (x >= bmp.width + 8) job.corrupt("a run exceeds its row");  // some programs also encode the padding
-    if (x < bmp.width)
-      indices[y * bmp.width + x] = static_cast<uint8_t>(bmp.bits == 8 ? byte : i % 2 ? byte & 15 : byte >> 4);
+    const int nibble = i % 2 == 0 ? byte >> 4 : byte & 15;
+    if (x < bmp.width) indices[y * bmp.width + x] = static_cast<uint8_t>(bmp.bits == 8 ? byte : nibble);
     ++x;
   };
   enum Escape { kEndOfRow, kEndOfImage, kMove };
   while (y < bmp.height && !(y == bmp.height - 1 && x >= bmp.width)) {
-    const int count = next(), value = next();
+    // Each code has two bytes: a run of `count` pixels of `value`, or if `count` is 0, an escape.
+    const int count = next();
+    const int value = next();
     if (count > 0) {
       for (int i = 0; i < count; ++i) put(value, i);
     } else if (value == kEndOfRow) {
@@ -143,6 +149,7 @@ std::vector<uint8_t> expand_bmp_runs(const Bmp& bmp, const DecodeJob& job) {
   return indices;
 }
 
+/// Returns the pixels [height, width, channels] of a BMP with a palette, top row first.
 std::vector<uint8_t> decode_indexed_bmp(const Bmp& bmp, const DecodeJob& job) {
   const std::vector<uint8_t> expanded = bmp.is_rle() ? expand_bmp_runs(bmp, job) : std::vector<uint8_t>();
   const int64_t channels = job.header().channels;
@@ -161,17 +168,18 @@ std::vector<uint8_t> decode_indexed_bmp(const Bmp& bmp, const DecodeJob& job) {
   return pixels;
 }
 
+/// Returns the pixels [height, width, channels] of a BMP with 16, 24 or 32 bits per pixel, decoded by stb_image.
 std::vector<uint8_t> decode_true_color_bmp(const Bmp& bmp, const DecodeJob& job) {
   // stb_image misreads several variants of the header, so it gets the pixels behind a plain BITMAPV4HEADER.
   constexpr uint32_t kInfoBytes = 108, kOffset = 14 + kInfoBytes;
   const auto bits = static_cast<uint32_t>(bmp.bits);
-  const uint32_t fields[] = {0,
-                             0,
-                             kOffset,
+  const uint32_t fields[] = {0,        // file size, which is not read
+                             0,        // reserved
+                             kOffset,  // of the pixels
                              kInfoBytes,
                              static_cast<uint32_t>(bmp.width),
                              static_cast<uint32_t>(bmp.top_down ? -bmp.height : bmp.height),
-                             1 | bits << 16,
+                             1 | bits << 16,  // one plane, and the bits per pixel
                              bits == 24 ? Bmp::kNone : Bmp::kBitFields};
   std::string file = "BM" + std::string(kOffset - 2, '\0');
   std::memcpy(&file[2], fields, sizeof fields);
@@ -188,9 +196,12 @@ std::vector<uint8_t> decode_true_color_bmp(const Bmp& bmp, const DecodeJob& job)
   return pixels;
 }
 
+/// Implements ImageCodec::decode for BMP.
 void decode_bmp(DecodeJob& job) {
   const Bmp bmp = read_bmp_headers(job);
-  const int64_t channels = bmp.gray ? 1 : bmp.masks[3] != 0 ? 4 : 3;
+  const bool has_alpha = bmp.masks[3] != 0;
+  const int64_t color_channels = has_alpha ? 4 : 3;
+  const int64_t channels = bmp.gray ? 1 : color_channels;
   if (!job.start({.height = bmp.height, .width = bmp.width, .channels = channels},
                  bmp.is_rle() ? kMaxRlePixelsPerByte : 8))
     return;

@@ -30,7 +30,8 @@ struct PnmEncoding {
   int64_t row_bytes = 0;     ///< unless plain
 };
 
-/// Reads the samples from `rest`, which follows the header. Scales them to 0..255 unless the image is deep.
+/// Reads the samples from `rest`, which follows the header. Samples of up to 8 bits are scaled to 0..255 and become
+/// Frame::pixels; larger ones become Frame::values unchanged.
 Frame read_pnm_frame(std::string_view rest, const ImageHeader& header, PnmEncoding encoding, const DecodeJob& job) {
   const auto [plain, bitmap, max, sample_bytes, row_bytes] = encoding;
   const int64_t count = header.height * header.width * header.channels;
@@ -54,6 +55,8 @@ Frame read_pnm_frame(std::string_view rest, const ImageHeader& header, PnmEncodi
   return frame;
 }
 
+/// Implements ImageCodec::decode for PNM. The magic numbers P1 to P3 stand for a bitmap, a gray and an RGB image as
+/// text, and P4 to P6 for the same in binary.
 void decode_pnm(DecodeJob& job) {
   const char kind = job.file()[1];
   const bool plain = kind <= '3';
@@ -67,7 +70,7 @@ void decode_pnm(DecodeJob& job) {
   if (rest.empty() || kPnmSpace.find(rest[0]) == rest.npos) job.corrupt("no whitespace after the header");
   rest.remove_prefix(1);
   header.deep = max > 255;
-  const bool decode = job.start(header, 8);
+  const bool wants_frames = job.start(header, /*max_pixels_per_byte=*/8);
 
   const int64_t count = header.height * header.width * header.channels;
   const int64_t sample_bytes = header.deep ? 2 : 1;
@@ -77,9 +80,9 @@ void decode_pnm(DecodeJob& job) {
   const bool has_next_image = !plain && rest.substr(bytes).starts_with(job.file().substr(0, 2));
   if (has_next_image) {
     header.note = "only the first image of a PNM sequence is read";
-    job.start(header, 8);
+    job.start(header, /*max_pixels_per_byte=*/8);  // Records the header again, now with the note.
   }
-  if (!decode) return;
+  if (!wants_frames) return;
   if (!plain && max == 255) return job.emit({.pixels = std::vector<uint8_t>(rest.begin(), rest.begin() + bytes)});
   const PnmEncoding encoding{
       .plain = plain, .bitmap = bitmap, .max = max, .sample_bytes = sample_bytes, .row_bytes = row_bytes};

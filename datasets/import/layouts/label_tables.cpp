@@ -13,18 +13,19 @@ namespace {
 
 namespace fs = std::filesystem;
 
-using Rows = std::map<int32_t, std::pair<IndexRow, int64_t>>;  // with their numbers in a table, by image
+/// Maps the index of an image to the values of its row in a table, and to that row's number.
+using Rows = std::map<int32_t, std::pair<IndexRow, int64_t>>;
 
 /// Names a table to read.
 struct TableRequest {
   std::string path;   ///< in the tree, or else in the file system
   std::string label;  ///< the column of the labels; empty: that with a usual name; "none": no column
   bool is_in_tree = true;
-  bool is_named = true;  ///< by the user; otherwise it is read only if it has the columns
+  bool is_named = true;  ///< the user has named the table; otherwise it is skipped if it lacks the columns
 };
 
-/// Returns the tables that `file` names: a path of the file system, the end of a path in the tree, or a pattern of
-/// such ends.
+/// Returns the tables that `file` refers to, each with the label column `label`. `file` is the path of an existing
+/// file, or else a pattern that is matched against the ends of the dataset's paths.
 std::vector<TableRequest> tables_named(const std::string& file, const std::string& label, const Index& index) {
   std::error_code ignored;
   const bool exists = fs::is_regular_file(file, ignored);
@@ -37,7 +38,8 @@ std::vector<TableRequest> tables_named(const std::string& file, const std::strin
   return tables;
 }
 
-/// Returns the tables that `options` name. If they name none, returns those of the dataset that may have the columns.
+/// Returns the tables that --labels and --attributes name. If they name none, returns the dataset's own candidates,
+/// shallowest first: dataset.json, and other tables if `options` name any column.
 std::vector<TableRequest> requested_tables(const ReadOptions& options, const Index& index) {
   constexpr size_t kMaxSearched = 16;  // There may be one table per image.
   std::vector<TableRequest> tables;
@@ -52,11 +54,14 @@ std::vector<TableRequest> requested_tables(const ReadOptions& options, const Ind
   std::string column = has_labels ? "none" : "";
   for (const std::string& part : split_list(options.labels, '|')) {
     const std::string file = part.substr(0, part.rfind(':'));
-    const bool is_file = is_table_name(file) || file.ends_with(".json") || file.ends_with(".txt") || file != part;
+    const bool has_column = file != part;  // `part` is FILE:COLUMN, FILE or COLUMN.
+    const bool is_file = is_table_name(file) || file.ends_with(".json") || file.ends_with(".txt") || has_column;
     if (!is_file && tables_named(file, "", index).empty())
       column = part;
+    else if (has_column)
+      add(file, part.substr(file.size() + 1));
     else
-      add(file, file != part ? part.substr(file.size() + 1) : has_labels ? "none" : "");
+      add(file, has_labels ? "none" : "");
   }
   if (const size_t colon = options.attributes.rfind(':'); colon != std::string::npos)
     add(options.attributes.substr(0, colon), tables.empty() ? column : "none");
@@ -72,7 +77,8 @@ std::vector<TableRequest> requested_tables(const ReadOptions& options, const Ind
   return tables;
 }
 
-/// Returns the column that names the most images, or folders if `by_folder` is set, other than the column `label`.
+/// Finds the column of `table` that identifies the images: the one whose cells name the most distinct image files or
+/// folders, other than the column `label`. Sets `by_folder` if they name folders. Returns nothing if no column does.
 std::optional<size_t> key_column(const Table& table, const FileFinder& finder, const std::string& label,
                                  bool& by_folder) {
   std::optional<size_t> key;
@@ -90,15 +96,20 @@ std::optional<size_t> key_column(const Table& table, const FileFinder& finder, c
       const auto has = [name = ascii_lower(table.columns[column])](const char* word) {
         return name.find(word) != name.npos;
       };
-      const size_t weight =
-          16 + 4 * (has("file") || has("image") || has("img") || has("path")) + 2 * has("id") + !folders;
-      if (const size_t score = distinct.size() * (table.is_unnamed(column) ? 4 : weight); score > best)
-        best = score, key = column, by_folder = folders;
+      const bool mentions_files = has("file") || has("image") || has("img") || has("path");
+      const size_t weight = 16 + (mentions_files ? 4 : 0) + (has("id") ? 2 : 0) + (folders ? 0 : 1);
+      const size_t score = distinct.size() * (table.is_unnamed(column) ? 4 : weight);
+      if (score > best) {
+        best = score;
+        key = column;
+        by_folder = folders;
+      }
     }
   return key;
 }
 
-/// Returns the images that a `cell` of the table at `path` names.
+/// Returns the images that a `cell` of the table at `path` names, by its whole text or else by its first word. If that
+/// is ambiguous, prefers the image whose folder occurs in the table's file name.
 FileFinder::Found images_in_cell(const std::string& cell, const FileFinder& finder, const std::string& path,
                                  const Paths& images) {
   FileFinder::Found found = finder.files(cell);
@@ -125,7 +136,7 @@ void number_columns_if_headerless(Table& table, const FileFinder& finder) {
   for (size_t column = 0; column < table.columns.size(); ++column) table.columns[column] = std::to_string(column + 1);
 }
 
-/// Returns the values of row `i`, or only a doubt if the row is flawed.
+/// Returns the values of row `i`. If the row is malformed, returns only the error message, in IndexRow::doubt.
 IndexRow read_row_or_doubt(const Table& table, const TableColumns& columns, size_t i) {
   IndexRow row;
   try {
@@ -138,12 +149,12 @@ IndexRow read_row_or_doubt(const Table& table, const TableColumns& columns, size
   return row;
 }
 
-/// Adds a finding for each column that is named like a split, if no split came of it.
+/// Warns about each column with a name such as "split" or "is_test", if no image has been assigned to a split.
 void note_unread_split_columns(const Table& table, const Rows& rows, Index& index) {
   for (const std::string& name : table.columns) {
     const bool names_splits = is_among(name_key(name), {"split", "partition", "subset", "set"}) ||
                               (!split_word(name).empty() && name_key(name).starts_with("is"));
-    const auto lacks_split = [](const auto& one) { return one.second.first.split.empty(); };
+    const auto lacks_split = [](const auto& entry) { return entry.second.first.split.empty(); };
     if (names_splits && !index.has(&IndexRow::split) && std::ranges::all_of(rows, lacks_split))
       index.findings.push_back({Finding::kUnreadTable,
                                 "a column seems to define splits, but its values are not train, val and test",
@@ -151,8 +162,9 @@ void note_unread_split_columns(const Table& table, const Rows& rows, Index& inde
   }
 }
 
-/// Returns what `table` says about `images`, and adds its findings to `index`. An image with a flawed row gets only a
-/// doubt. Throws Error(kData) if the table names no image, or lacks a column.
+/// Matches the rows of `table` to `images`, and adds findings to `index`. An image whose row is malformed, ambiguous or
+/// contradicted gets only a message, in IndexRow::doubt. Throws Error(kData) if the table names no image, or lacks a
+/// requested column.
 Rows match_table(Table& table, const TableRequest& request, const ReadOptions& options, const Paths& images,
                  Index& index) {
   const std::string path = request.is_in_tree ? request.path : "";
@@ -162,13 +174,13 @@ Rows match_table(Table& table, const TableRequest& request, const ReadOptions& o
   const std::optional<size_t> key = key_column(table, finder, request.label, by_folder);
   if (!key) fail(ErrorCode::kData, "expected a column in {} that names the images, such as {}", table.name, images[0]);
   const TableColumns columns(table, {*key}, request.label, options, /*is_index=*/false);
-  const std::string own_split = split_word(fs::path(table.name).stem().string());
+  const std::string split_in_table_name = split_word(fs::path(table.name).stem().string());
 
   Rows rows;
   Paths unmatched;
   for (size_t i = 0; i < table.rows.size(); ++i) {
     IndexRow row = read_row_or_doubt(table, columns, i);
-    if (!columns.split) row.split = own_split;
+    if (!columns.split) row.split = split_in_table_name;
     const std::string& cell = table.rows[i][*key];
     const FileFinder::Found found = by_folder ? finder.folder(cell) : images_in_cell(cell, finder, path, images);
     if (found.size() > 1 && !by_folder)
@@ -192,11 +204,14 @@ Rows match_table(Table& table, const TableRequest& request, const ReadOptions& o
   return rows;
 }
 
-/// Adds to what is `known` about the image `file` what a further table says.
+/// Fills the empty fields of `known`, the row of the image `file`, from its row `more` in another table. If the two
+/// disagree about the label or the split, replaces `known` with a doubt that says so.
 void merge_row(IndexRow& known, IndexRow more, const std::string& file) {
-  // A list such as trainval.txt holds two splits.
-  if (known.split == "trainval" || more.split == "trainval")
-    known.split = more.split = more.split == "trainval" ? known.split : more.split;
+  // A list such as trainval.txt holds two splits, so the other table's split is the more precise one.
+  if (more.split == "trainval")
+    more.split = known.split;
+  else if (known.split == "trainval")
+    known.split = more.split;
   const auto differ = [&](const std::string& one, const std::string& other) {
     return !one.empty() && !other.empty() && one != other;
   };
@@ -224,19 +239,22 @@ ReadOptions without_missing_columns(ReadOptions options, const Table& table) {
   return options;
 }
 
-/// Copies the tables' `rows` into `index`. What the paths say is kept, apart from labels that a table replaces.
+/// Copies the values of the tables' `rows` into `index`. Labels from tables replace those from the images' paths, but
+/// splits, groups and sites from the paths take precedence.
 void copy_cells(std::map<int32_t, IndexRow> rows, Index& index) {
-  const auto any = [&](const auto& test) {
-    return std::ranges::any_of(rows, [&](const auto& one) { return test(one.second); });
+  const auto any_row = [&](const auto& test) {
+    return std::ranges::any_of(rows, [&](const auto& entry) { return test(entry.second); });
   };
-  const bool with_labels = any([](const IndexRow& row) { return !row.label.empty(); });
+  const bool with_labels = any_row([](const IndexRow& row) { return !row.label.empty(); });
   const bool with_splits = !index.has(&IndexRow::split) &&
-                           any([](const IndexRow& row) { return is_held_out(row.split); }) &&
-                           any([](const IndexRow& row) { return row.split.starts_with("train"); });
+                           any_row([](const IndexRow& row) { return is_held_out(row.split); }) &&
+                           any_row([](const IndexRow& row) { return row.split.starts_with("train"); });
   for (int32_t i = 0; i < std::ssize(index.rows); ++i) {
-    IndexRow &row = index.rows[i], cells = std::move(rows[i]);
+    IndexRow& row = index.rows[i];
+    IndexRow cells = std::move(rows[i]);
     if (!cells.doubt.empty()) {
-      index.flaws.push_back(row.doubt = cells.doubt);
+      row.doubt = cells.doubt;
+      index.flaws.push_back(row.doubt);
       cells = {};
     }
     if (with_labels) row.label = cells.label;
@@ -258,9 +276,9 @@ void merge_label_table(const TableRequest& request, bool is_one_of_several, cons
                                    : parse_table(read_text(request.path), request.path, /*keeps_ragged=*/true);
   if (request.is_in_tree) std::erase(index.other_files, request.path);
   if (table.rows.empty() && request.path.ends_with(".json")) return;  // It says that there are no labels.
-  const ReadOptions own =
+  const ReadOptions table_options =
       is_one_of_several && is_split_list(request.path) ? without_missing_columns(options, table) : options;
-  for (auto& [image, row] : match_table(table, request, own, images, index))
+  for (auto& [image, row] : match_table(table, request, table_options, images, index))
     if (const auto [known, is_new] = rows.try_emplace(image, row.first); !is_new)
       merge_row(known->second, std::move(row.first), images[image]);
   if (!table.class_names.empty()) index.class_names.clear();
@@ -283,6 +301,7 @@ void read_label_tables(Index& index, const ReadOptions& options) {
     try {
       merge_label_table(request, /*is_one_of_several=*/requests.size() > 1, options, images, index, rows);
     } catch (const Error& error) {
+      // A table that was only a candidate is skipped. Its error is kept, in case no other table fits either.
       if (request.is_named || base_name(request.path) == "dataset.json") throw;
       if (std::ranges::count(index.other_files, request.path) == 0) index.other_files.push_back(request.path);
       if (problem.empty()) problem = fmt::format(" ({})", error.what());
@@ -295,7 +314,7 @@ void read_label_tables(Index& index, const ReadOptions& options) {
          "expected a table in {} that names the images and has the columns that were given, found none{}; name it with "
          "--labels FILE:COLUMN",
          index.tree.name, problem);
-  const auto says_something = [](const auto& one) { return has_table_values(one.second); };
+  const auto says_something = [](const auto& entry) { return has_table_values(entry.second); };
   if (names_labels && !names_groups_or_sites && std::ranges::none_of(rows, says_something))
     fail(ErrorCode::kData, "no column of {} is obviously the label; name it, as in --labels {}", requests[0].path,
          shell_quote(options.labels + ":COLUMN"));

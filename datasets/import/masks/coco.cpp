@@ -31,8 +31,8 @@ class Budget {
   int64_t left_;
 };
 
-/// Traces the outline on a grid that is five times as fine, and keeps the points at which it crosses the center of a
-/// column. The rounding is that of pycocotools.
+/// Rasterizes the polygon `xy` (x0, y0, x1, y1, ...) in an image of H x W pixels, with the rounding of pycocotools. The
+/// outline is traced on a grid that is five times as fine, and each crossing of a column's center is a change.
 Changes polygon_changes(const std::vector<double>& xy, int64_t H, int64_t W, Budget& budget) {
   using Point = std::array<int64_t, 2>;
   if (!std::ranges::all_of(xy, [&](double value) { return std::abs(value) < 8. * (H + W); }))
@@ -43,8 +43,12 @@ Changes polygon_changes(const std::vector<double>& xy, int64_t H, int64_t W, Bud
   };
   Changes changes;
   for (size_t i = 0; i < corners; ++i) {
-    Point from = corner(i), to = corner((i + 1) % corners), last{};
-    const int along = std::abs(to[0] - from[0]) < std::abs(to[1] - from[1]), across = !along;
+    Point from = corner(i);
+    Point to = corner((i + 1) % corners);
+    Point last{};
+    // Step along the axis (0: x, 1: y) in which the edge is longer, and interpolate the other coordinate.
+    const int along = std::abs(to[0] - from[0]) < std::abs(to[1] - from[1]) ? 1 : 0;
+    const int across = 1 - along;
     if (from[along] > to[along]) std::swap(from, to);
     const int64_t steps = to[along] - from[along];
     budget.spend(4 * steps);  // A step takes longer than a pixel.
@@ -53,7 +57,9 @@ Changes polygon_changes(const std::vector<double>& xy, int64_t H, int64_t W, Bud
       at[along] = from[along] + t;
       at[across] =
           static_cast<int64_t>(from[across] + static_cast<double>(to[across] - from[across]) / steps * t + 0.5);
-      if (const int64_t x = std::min(at[0], last[0]); t > 0 && at[0] != last[0] && x % 5 == 2 && x / 5 < W)
+      const int64_t x = std::min(at[0], last[0]);
+      const bool crosses_column_center = t > 0 && at[0] != last[0] && x % 5 == 2;
+      if (crosses_column_center && x / 5 < W)
         changes.push_back(x / 5 * H + std::clamp<int64_t>((std::min(at[1], last[1]) + 2) / 5, 0, H));
       last = at;
     }
@@ -63,8 +69,9 @@ Changes polygon_changes(const std::vector<double>& xy, int64_t H, int64_t W, Bud
   return changes;
 }
 
-/// Decodes run lengths. As text, each is a signed number in digits of five bits, the lowest first, and from the fourth
-/// on is relative to the last but one.
+/// Decodes COCO's run-length encoding of a mask [H, W], whose "counts" are a list of numbers or a compressed string. In
+/// the string, each run is a signed number in base 32, lowest digit first. From the fourth run on, that number is the
+/// difference to the run two places earlier.
 Changes run_changes(const json& rle, int64_t H, int64_t W) {
   Changes runs;
   const auto add = [&](double run) {
@@ -78,9 +85,13 @@ Changes run_changes(const json& rle, int64_t H, int64_t W) {
       if (digit < 0 || digit > 63 || unit > 1e12) fail(ErrorCode::kData, "the run lengths are corrupt");
       value += unit * (digit & 31);
       unit *= 32;
-      if (digit & 32) continue;
-      add(value - (digit & 16 ? unit : 0) + (runs.size() > 2 ? runs.end()[-2] : 0));
-      value = 0, unit = 1;
+      const bool has_more_digits = digit & 32;
+      if (has_more_digits) continue;
+      const bool is_negative = digit & 16;
+      const int64_t base = runs.size() > 2 ? runs[runs.size() - 2] : 0;
+      add(value - (is_negative ? unit : 0) + base);
+      value = 0;
+      unit = 1;
     }
   } else {
     for (const json& run : counts) add(run.get<double>());
@@ -91,7 +102,8 @@ Changes run_changes(const json& rle, int64_t H, int64_t W) {
   return runs;
 }
 
-/// Sets the pixels of `mask` [H, W] that are inside `shape` to `value`.
+/// Sets the pixels of `mask` [H, W] that are inside `shape` to `value`. `shape` is a polygon, a run-length encoding, or
+/// a list of shapes.
 void draw(const json& shape, char value, int64_t H, int64_t W, char* mask, Budget& budget) {
   if (shape.is_array() && (shape.empty() || shape[0].is_structured())) {
     for (const json& part : shape) draw(part, value, H, W, mask, budget);
@@ -103,7 +115,10 @@ void draw(const json& shape, char value, int64_t H, int64_t W, char* mask, Budge
     budget.spend(changes[i + 1] - changes[i]);
     for (int64_t p = changes[i], y = p % H, x = p / H; p < changes[i + 1]; ++p) {
       mask[y * W + x] = value;
-      if (++y == H) y = 0, ++x;
+      if (++y == H) {  // The runs are in column-major order.
+        y = 0;
+        ++x;
+      }
     }
   }
 }
@@ -120,27 +135,34 @@ struct File {
   int64_t annotations = 0;
   int64_t unused = 0;  ///< annotations without a shape or an image
 
+  /// Parses the images, categories and annotations of a COCO file, and attaches each annotation's shape to its image.
   explicit File(const FileBytes& file) {
-    json all = parse_untrusted_json(std::string(reinterpret_cast<const char*>(file.bytes.data()), file.bytes.size()));
-    const auto key = [](const json& id) { return id.is_string() ? id.get<std::string>() : cell_value(json_text(id)); };
+    json document =
+        parse_untrusted_json(std::string(reinterpret_cast<const char*>(file.bytes.data()), file.bytes.size()));
+    const auto as_text = [](const json& id) {
+      return id.is_string() ? id.get<std::string>() : cell_value(json_text(id));
+    };
     std::map<std::string, Image*> by_id;
-    for (const json& one : all.at("images")) {
-      std::string path = "/" + normalized_name(one.at("file_name").get<std::string>());
+    for (const json& entry : document.at("images")) {
+      std::string path = "/" + normalized_name(entry.at("file_name").get<std::string>());
       std::ranges::replace(path, '\\', '/');
-      Image& image = images
-                         .emplace(std::string(path.rbegin(), path.rend()),
-                                  Image{path, parse_double(key(one.at("height"))), parse_double(key(one.at("width")))})
-                         ->second;
-      if (!by_id.emplace(key(one.at("id")), &image).second)
-        fail(ErrorCode::kData, "two images have the ID {:.50}", key(one.at("id")));
+      Image& image =
+          images
+              .emplace(std::string(path.rbegin(), path.rend()),
+                       Image{path, parse_double(as_text(entry.at("height"))), parse_double(as_text(entry.at("width")))})
+              ->second;
+      if (!by_id.emplace(as_text(entry.at("id")), &image).second)
+        fail(ErrorCode::kData, "two images have the ID {:.50}", as_text(entry.at("id")));
     }
     std::map<std::string, std::string> names;
-    for (const json& one : all.value("categories", json::array())) names[key(one.at("id"))] = key(one.at("name"));
-    for (json& one : all.at("annotations")) {
-      const std::string id = key(one.at("category_id")), &name = names.emplace(id, id).first->second;
-      json& shape = one["segmentation"];
+    for (const json& entry : document.value("categories", json::array()))
+      names[as_text(entry.at("id"))] = as_text(entry.at("name"));
+    for (json& entry : document.at("annotations")) {
+      const std::string id = as_text(entry.at("category_id"));
+      const std::string& name = names.emplace(id, id).first->second;  // An unlisted category is named by its ID.
+      json& shape = entry["segmentation"];
       const auto is_too_short = [](const json& part) { return part.is_array() && part.size() < 6; };
-      const auto image = by_id.find(key(one.at("image_id")));
+      const auto image = by_id.find(as_text(entry.at("image_id")));
       ++annotations;
       if (image == by_id.end() || shape.empty() ||
           (shape.is_array() && std::all_of(shape.begin(), shape.end(), is_too_short))) {
@@ -156,17 +178,24 @@ struct File {
   const Image* find(std::string path) const {
     path = "/" + normalized_name(path);
     std::ranges::reverse(path);
-    for (; !path.empty(); path.pop_back(), path.resize(path.rfind('/') + 1)) {
-      const auto first = images.lower_bound(path), last = images.lower_bound(path + '\xff');
-      if (first != last)
-        return std::next(first) == last || (first->first == path && std::next(first)->first != path) ? &first->second
-                                                                                                     : nullptr;
+    // The keys are reversed paths, so a common end is a common prefix. Drop leading folders until some key matches.
+    while (!path.empty()) {
+      const auto first = images.lower_bound(path);
+      const auto last = images.lower_bound(path + '\xff');
+      if (first != last) {
+        const auto second = std::next(first);
+        const bool is_unique = second == last || (first->first == path && second->first != path);
+        return is_unique ? &first->second : nullptr;
+      }
+      path.pop_back();
+      path.resize(path.rfind('/') + 1);
     }
     return nullptr;
   }
 };
 
-/// Returns the value in the masks of each category of `files`.
+/// Returns the pixel value of each category in `files`, by name. That is the category's ID if IDs and names correspond
+/// one to one and all IDs are from 1 to 254. Otherwise the categories are numbered from 1 in the order of their names.
 std::map<std::string, int> number_categories(const std::map<std::string, File>& files) {
   std::set<std::pair<double, std::string>> pairs;
   std::set<double> ids;
@@ -174,7 +203,8 @@ std::map<std::string, int> number_categories(const std::map<std::string, File>& 
   for (const auto& [path, file] : files)
     for (const auto& [name, id] : file.categories) {
       values[name] = id >= 1 && id < kIgnoredPixel ? static_cast<int>(id) : 0;
-      pairs.emplace(values[name], name), ids.insert(values[name]);
+      pairs.emplace(values[name], name);
+      ids.insert(values[name]);
     }
   if (ids.contains(0) || ids.size() != pairs.size() || values.size() != pairs.size())
     for (int next = 0; auto& [name, value] : values) value = ++next;
@@ -257,11 +287,13 @@ bool pair_coco_masks(Index& index, const std::string& path, const std::string& s
   if (file.categories.empty()) return false;
   const Paths paths = index.files();
   const FileFinder finder(paths, path);
+  // Returns the first two letters of the split that a path mentions, so that "val" and "validation" compare equal.
   const auto split_of = [](std::string name) {
-    return std::ranges::replace(name, '/', ' '), split_word(name).substr(0, 2);
+    std::ranges::replace(name, '/', ' ');
+    return split_word(name).substr(0, 2);
   };
   size_t paired = 0;
-  std::string rival;
+  std::string rival;  // another COCO file that has already claimed one of these images
   for (const auto& [reversed, image] : file.images) {
     FileFinder::Found found = finder.files(image.path.substr(1));
     if (found.empty()) found = finder.files(std::string(base_name(image.path)));
@@ -295,9 +327,9 @@ void draw_coco_masks(ImageFiles& files, const ReadOptions& options) {
   if (sources.empty()) return;
   std::map<std::string, int> values = coco::number_categories(*parsed);
   if (!options.mask_classes.empty())
-    std::erase_if(values, [&](const auto& one) {
-      return std::ranges::count(options.mask_classes, one.second) == 0 &&
-             std::ranges::count(options.mask_ignore, one.second) == 0;
+    std::erase_if(values, [&](const auto& category) {
+      return std::ranges::count(options.mask_classes, category.second) == 0 &&
+             std::ranges::count(options.mask_ignore, category.second) == 0;
     });
   coco::declare_categories(values, options, files);
   for (const auto& [path, file] : *parsed)

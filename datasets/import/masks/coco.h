@@ -5,9 +5,8 @@
 
 namespace agon {
 
-/// Makes the file at `path` the mask of each image that it lists, and gives those without a split this `split`.
-/// Returns false if it lists none of them, has only
-/// boxes, or is no COCO file.
+/// Records the COCO file at `path` as the mask of each image in `index` that it lists. Those of these images that have
+/// no split get `split`. Returns false if the file lists none of the images, has only bounding boxes, or is not valid.
 bool pair_coco_masks(Index& index, const std::string& path, const std::string& split);
 
 /// Gives each entry whose mask is a .json file a mask that `files.read` draws, with the pixels of pycocotools'

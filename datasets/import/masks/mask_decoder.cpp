@@ -45,7 +45,8 @@ constexpr int32_t voc_color(int index) {
 /// Lists the values that usually mean void: Cityscapes', PyTorch's ignore_index, and the borders of Pascal VOC.
 constexpr std::array kVoidValues{-1, -100, voc_color(255)};
 
-/// Returns true if a mask is white on black, apart from noise and soft edges.
+/// Returns true if the mask `values` [height, width] is white on black, apart from noise and soft edges: it has no
+/// strong colors, no area of middle gray, and is either all black or somewhere at least half white.
 bool is_noisy_binary(std::span<const double> values, int64_t width) {
   const auto is_between = [&](int64_t i) { return mask_level(values[i]) >= 64 && mask_level(values[i]) < 192; };
   double brightest = 0;
@@ -55,6 +56,7 @@ bool is_noisy_binary(std::span<const double> values, int64_t width) {
     const auto color = static_cast<int32_t>(values[i]);
     if (color >= kFirstColor && level - std::min({color >> 16 & 255, color >> 8 & 255, color & 255}) > 64) return false;
     if (i <= width || i + width + 1 >= std::ssize(values)) continue;
+    // The pixel and its four diagonal neighbors.
     const std::array around{i, i - width - 1, i - width + 1, i + width - 1, i + width + 1};
     if (std::ranges::all_of(around, is_between)) return false;  // an area of a third class
   }
@@ -89,7 +91,8 @@ int32_t integer_mask_value(double value, const std::string& where) {
   return static_cast<int32_t>(value);
 }
 
-/// Returns true if 255 stands beside low class numbers in the sorted `values`, so that it may be no class.
+/// Returns true if the sorted mask `values` are small class numbers and 255, as in {0, 1, 2, 255}. The 255 may then
+/// mark ignored pixels, and not a class.
 bool has_odd_white(const std::vector<int32_t>& values) {
   // Lower values are numbers of classes, and not grays that are meant to be seen.
   constexpr int32_t kDarkestLevel = 50;
@@ -126,6 +129,8 @@ uint8_t MaskDecoder::code_of(int32_t value, const std::string& where) {
          "'{2}' if such pixels are not annotated",
          mask_values_text(listed), where, mask_values_text(std::array{value}));
   const std::lock_guard lock(mutex_);
+  // With --mask-classes, a value's code is its position in that list. Otherwise each new nonzero value gets the next
+  // code.
   const auto [entry, is_new] = codes_.try_emplace(value, is_ignored ? kIgnoredPixel : place - listed.begin());
   // The codes wrap around only if there are so many values that finish() refuses them.
   if (is_new && !is_ignored && listed.empty() && value != 0) entry->second = next_code_++;
@@ -148,22 +153,24 @@ bool MaskDecoder::needs_rounding(std::span<const double> values, int64_t width, 
 
 std::array<MaskDecoder::Use, 256> MaskDecoder::count_uses(const std::vector<uint8_t>& mask, int64_t width) {
   std::array<Use, 256> uses;
-  for (int64_t p = 0, end; p < std::ssize(mask); p = end) {
+  // Visit each run [p, end) of equal codes.
+  for (int64_t p = 0, end = 0; p < std::ssize(mask); p = end) {
     Use& use = uses[mask[p]];
-    for (end = p + 1; end < std::ssize(mask) && mask[end] == mask[p];) ++end;
+    end = p + 1;
+    while (end < std::ssize(mask) && mask[end] == mask[p]) ++end;
     use.pixels += end - p;
     for (int64_t i = p + 1; i + 1 < end && !use.has_area; ++i) use.has_area = is_inside_area(mask, i, width);
   }
   return uses;
 }
 
-void MaskDecoder::record_mask(const std::array<Use, 256>& uses, const std::map<int32_t, uint8_t>& own, bool is_rounded,
-                              const std::string& where) {
+void MaskDecoder::record_mask(const std::array<Use, 256>& uses, const std::map<int32_t, uint8_t>& codes_by_value,
+                              bool is_rounded, const std::string& where) {
   const std::lock_guard lock(mutex_);
   // Resizing such masks would take long, only for finish() to refuse them.
-  if (std::ssize(own) > 2 * kMaxMaskClasses) {
+  if (std::ssize(codes_by_value) > 2 * kMaxMaskClasses) {
     std::vector<int32_t> found;
-    for (const auto& [value, code] : own) found.push_back(value);
+    for (const auto& [value, code] : codes_by_value) found.push_back(value);
     refuse("the dataset, such as " + where + ",", found, "which may be soft edges or numbered instances",
            /*are_soft=*/true);
   }
@@ -174,20 +181,23 @@ void MaskDecoder::record_mask(const std::array<Use, 256>& uses, const std::map<i
     uses_[code].masks += uses[code].pixels > 0;
     uses_[code].has_area |= uses[code].has_area;
   }
-  if (own.contains(255)) white_beside_ += own.size() - own.count(0) > 1 ? 1 : -1;
+  if (codes_by_value.contains(255)) {
+    const bool has_other_foreground = codes_by_value.size() - codes_by_value.count(0) > 1;
+    white_beside_ += has_other_foreground ? 1 : -1;
+  }
 }
 
 std::vector<uint8_t> MaskDecoder::decode(std::span<const double> values, int64_t width, bool is_lossy,
                                          const std::string& where) {
   const std::optional<double> threshold = options_.mask_threshold;
   const bool is_rounded = needs_rounding(values, width, is_lossy, where);
-  std::map<int32_t, uint8_t> own;  // codes by value
+  std::map<int32_t, uint8_t> codes_by_value;  // of this mask; spares most lookups in the shared codes_
   const auto decode_value = [&](double value) -> uint8_t {
     if (threshold && !std::isnan(value) && std::ranges::count(ignore_, value) == 0)
       return mask_level(value) >= *threshold;
     if (is_rounded) value = mask_level(value) >= 128 ? 255 : 0;
-    const auto [entry, is_new] = own.try_emplace(integer_mask_value(value, where));
-    if (is_new && own.size() > 256)
+    const auto [entry, is_new] = codes_by_value.try_emplace(integer_mask_value(value, where));
+    if (is_new && codes_by_value.size() > 256)
       fail(ErrorCode::kData,
            "expected at most {} classes in the mask {}, found more values, as soft edges or numbered instances have; "
            "name them with --conditions if they are photos, or {}",
@@ -198,24 +208,33 @@ std::vector<uint8_t> MaskDecoder::decode(std::span<const double> values, int64_t
   std::vector<uint8_t> mask(values.size());
   for (size_t p = 0; p < mask.size(); ++p)
     mask[p] = p > 0 && values[p] == values[p - 1] ? mask[p - 1] : decode_value(values[p]);
-  record_mask(count_uses(mask, width), own, is_rounded, where);
+  record_mask(count_uses(mask, width), codes_by_value, is_rounded, where);
   return mask;
 }
 
 std::vector<int32_t> MaskDecoder::take_strays(std::vector<int32_t>& found) const {
-  int64_t all = 0, background = 0, scattered = 0;
-  for (const int32_t value : found) all += pixels_of(value), background = std::max(background, pixels_of(value));
-  std::vector<int32_t> strays, classes;
+  int64_t total_pixels = 0;
+  int64_t background_pixels = 0;  // those of the most frequent value
+  for (const int32_t value : found) {
+    total_pixels += pixels_of(value);
+    background_pixels = std::max(background_pixels, pixels_of(value));
+  }
+  const int64_t foreground_pixels = total_pixels - background_pixels;
+  int64_t stray_pixels = 0;
+  std::vector<int32_t> strays;
+  std::vector<int32_t> classes;
   for (const int32_t value : found) {
     const Use& use = uses_[codes_.at(value)];
-    // Points and thin lines may be a class, if they have the next number.
-    const bool is_regular = value == 0 || ((4 * use.masks > masks_ || use.pixels >= 5 * use.masks) &&
-                                           !classes.empty() && value == classes.back() + 1 && found.back() < 128);
-    const bool is_stray = !use.has_area && !is_regular && 100 * use.pixels < all - background;
+    // A value that fills no area may still be a class of points or thin lines, if it is common and has the next number.
+    const bool is_common = 4 * use.masks > masks_ || use.pixels >= 5 * use.masks;
+    const bool is_next_number = !classes.empty() && value == classes.back() + 1 && found.back() < 128;
+    const bool is_regular = value == 0 || (is_common && is_next_number);
+    const bool is_stray = !use.has_area && !is_regular && 100 * use.pixels < foreground_pixels;
     (is_stray ? strays : classes).push_back(value);
-    scattered += is_stray * use.pixels;
+    if (is_stray) stray_pixels += use.pixels;
   }
-  if (codes_.size() >= kIgnoredPixel || 20 * scattered > all - background) return {};
+  // If the strays together exceed 5% of the foreground, they are no accident.
+  if (codes_.size() >= kIgnoredPixel || 20 * stray_pixels > foreground_pixels) return {};
   found = classes;
   return strays;
 }
@@ -236,14 +255,16 @@ void MaskDecoder::refuse(const std::string& source, std::vector<int32_t> found, 
       2 * std::ranges::count_if(found, [&](int32_t value) { return uses_[codes_.at(value)].has_area; }) >
       std::ssize(found);
   const int threshold = are_instances ? 1 : std::max(1, static_cast<int>(mask_level(found.back()) + 1) / 2);
+  // Suggest the most frequent value as the background, which --mask-classes lists first.
   const auto largest = std::ranges::max_element(found, {}, [&](int32_t value) { return pixels_of(value); });
   if (found[0] != 0 || found.size() == 2) std::rotate(found.begin(), largest, largest + 1);
   if (found.size() == 1) found.insert(found.begin(), 0);  // A single value would become the background.
-  std::vector<std::string> flags{"--mask-classes", mask_values_text(found)}, quoted;
+  std::vector<std::string> flags{"--mask-classes", mask_values_text(found)};
   if (!others.empty()) flags.insert(flags.end(), {"--mask-ignore", mask_values_text(others)});
   if (are_soft) flags = {"--mask-threshold", std::to_string(threshold)};
   const std::string purpose =
       are_soft ? "make them binary" : fmt::format("read {} as the background", mask_values_text(std::array{found[0]}));
+  std::vector<std::string> quoted;
   std::ranges::transform(flags, std::back_inserter(quoted), shell_quote);
   throw DoubtError(problem, fmt::format("To {}, pass {}", purpose, fmt::join(quoted, " ")), purpose, flags);
 }
@@ -300,12 +321,14 @@ std::map<int32_t, uint8_t> MaskDecoder::guess_classes(RawSplit& train, std::set<
   const bool are_declared = !train.pixel_info.mask_classes.empty();
   const std::vector<int32_t> strays = are_declared ? std::vector<int32_t>() : take_strays(found);
   const bool white_is_odd = has_odd_white(found);
+  // A 255 that mostly occurs together with other classes marks their borders, as in Pascal VOC.
   if (white_is_odd && white_beside_ > 0) ignore_if([](int32_t value) { return value == 255; });
 
   check_values_are_obvious(train, found);
   if (white_is_odd && found.back() == 255)
     refuse(train.name, found, "of which 255 may be a class, a border to ignore, or the same as 1", found.size() == 3);
 
+  // Stray values are ignored, unless a class of a multi-class mask needs the value that marks ignored pixels.
   const bool can_ignore = found.size() == 2 || found.back() != kIgnoredPixel;
   if (can_ignore) ignored.insert(strays.begin(), strays.end());
   std::map<int32_t, uint8_t> classes = number_values(train, found, ignored);
@@ -325,6 +348,7 @@ void MaskDecoder::finish(RawSource& source) const {
     if (codes_.contains(value)) ignored.insert(value);
   std::set<uint8_t> values{0};
   if (!options_.mask_classes.empty() || options_.mask_threshold) {
+    // The user has defined the classes, so the codes already are the classes 0, 1, ...
     while (values.size() < std::max<size_t>(2, options_.mask_classes.size()))
       values.insert(static_cast<uint8_t>(values.size()));
     findings.push_back(
@@ -333,10 +357,13 @@ void MaskDecoder::finish(RawSource& source) const {
                               : fmt::format("The mask values {} are the classes 0 to {}.",
                                             mask_values_text(options_.mask_classes), values.size() - 1)});
   } else {
+    // Guess the class of each value, and replace the provisional codes in all masks.
     std::array<uint8_t, 256> by_code;
     by_code.fill(kIgnoredPixel);
-    for (const auto& [value, number] : guess_classes(source.train, ignored))
-      values.insert(by_code[codes_.at(value)] = number);
+    for (const auto& [value, number] : guess_classes(source.train, ignored)) {
+      by_code[codes_.at(value)] = number;
+      values.insert(number);
+    }
     for (RawSplit* split : source.splits())
       if (split->annotations.masks)
         for (uint8_t& pixel : *split->annotations.masks) pixel = by_code[pixel];

@@ -32,27 +32,34 @@ class MaskDecoder {
     bool has_area = false;  ///< it fills 3 x 3 pixels somewhere
   };
 
+  /// Returns the code of a mask value, and assigns one on first use. Thread-safe. Throws Error(kData), naming the mask
+  /// `where`, if --mask-classes does not list the value.
   uint8_t code_of(int32_t value, const std::string& where);
   /// Returns true if a mask is to be rounded to black and white. Throws Error(kData) if a lossy one has other classes.
   bool needs_rounding(std::span<const double> values, int64_t width, bool is_lossy, const std::string& where) const;
   /// Returns where each code occurs in one mask.
   static std::array<Use, 256> count_uses(const std::vector<uint8_t>& mask, int64_t width);
-  /// Adds one mask to the totals; `own` has its codes by value. Thread-safe. Refuses a mask with far too many values.
-  void record_mask(const std::array<Use, 256>& uses, const std::map<int32_t, uint8_t>& own, bool is_rounded,
+  /// Adds the statistics of one mask to the totals. Thread-safe. Calls refuse() if the mask has far too many values.
+  void record_mask(const std::array<Use, 256>& uses, const std::map<int32_t, uint8_t>& codes_by_value, bool is_rounded,
                    const std::string& where);
   /// Returns the number of pixels with `value`, in all masks so far.
   int64_t pixels_of(int32_t value) const { return uses_[codes_.at(value)].pixels; }
   /// Removes the values from `found` that only a few scattered pixels have, and returns them.
   std::vector<int32_t> take_strays(std::vector<int32_t>& found) const;
-  /// Throws a DoubtError for masks with the values `found`, and advises the most frequent one as the background.
+  /// Throws a DoubtError that lists the ambiguous values `found` and explains the `doubt`. It suggests --mask-threshold
+  /// if the values look like soft edges (`are_soft`), and otherwise --mask-classes.
   [[noreturn]] void refuse(const std::string& source, std::vector<int32_t> found, const std::string& doubt,
                            bool are_soft = false) const;
-  /// Refuses the sorted values `found` if they may be no classes, or if the background is not obvious.
+  /// Calls refuse() if the sorted values `found` look like soft edges or instance numbers, or if the background is
+  /// unclear.
   void check_values_are_obvious(RawSplit& train, const std::vector<int32_t>& found) const;
-  /// Returns the class of each value in `found`: its index in Pascal VOC's palette, itself, or 1 for one high value.
+  /// Returns the class of each value in `found`. Colors of Pascal VOC's palette get their index in it, and small
+  /// integers stay as they are. The foreground of a binary mask becomes 1 if it is a color or too large for a class
+  /// number.
   std::map<int32_t, uint8_t> number_values(RawSplit& train, const std::vector<int32_t>& found,
                                            const std::set<int32_t>& ignored) const;
-  /// Returns the class of each value that has one, and adds the others to `ignored`.
+  /// Infers the class of each mask value when the user has listed none. Values that mark unannotated or stray pixels
+  /// are added to `ignored` instead. Calls refuse() if the values are ambiguous.
   std::map<int32_t, uint8_t> guess_classes(RawSplit& train, std::set<int32_t>& ignored) const;
 
   const ReadOptions& options_;
@@ -62,7 +69,7 @@ class MaskDecoder {
   std::array<Use, 256> uses_;         // by code
   uint8_t next_code_ = 1;
   int64_t masks_ = 0;
-  int64_t lossy_ = 0;         // number of masks
+  int64_t lossy_ = 0;         // number of masks that were rounded to black and white
   int64_t white_beside_ = 0;  // number of masks with 255 and another foreground, minus that of those with only 255
 };
 

@@ -23,7 +23,8 @@
 namespace agon {
 namespace {
 
-/// Returns the contrast that `path` names, out of a fixed list, because a path may also name a patient; empty if none.
+/// Returns the contrast (the MRI sequence, modality or spectral band, such as "t1") that the end of a file's name or
+/// its folder names; empty if none. Only words of a fixed list are returned, because a path may also name a patient.
 std::string known_contrast(const std::string& path) {
   const Words known = {"t1", "t1w", "t1n", "t1c", "t1ce", "t1gd", "t2",  "t2w",   "t2f",  "flair",
                        "pd", "dwi", "adc", "swi", "ct",   "pet",  "red", "green", "blue", "nir"};
@@ -34,11 +35,13 @@ std::string known_contrast(const std::string& path) {
   return {};
 }
 
-/// Records the names of the contrasts, and applies what the dataset says about the values of its masks: in the
-/// dataset.json of nnU-Net or the Medical Segmentation Decathlon.
+/// Records the names of the contrasts (the channels that come from separate files) in `files`. For datasets of nnU-Net
+/// or the Medical Segmentation Decathlon, also reads the names of the channels and mask classes from dataset.json, and
+/// appends the mask values that it marks as unannotated to `ignored`.
 void read_declarations(ImageFiles& files, const ReadOptions& options, std::vector<int32_t>& ignored) try {
   const ImageFiles::Entry& first = files.train.front();
-  std::vector<std::string> contrasts = first.contrasts, classes;
+  std::vector<std::string> contrasts = first.contrasts;
+  std::vector<std::string> classes;
   if (!contrasts.empty()) {
     contrasts.insert(contrasts.begin(), first.name);
     const std::string example = "such as " + format_list(contrasts);
@@ -56,11 +59,16 @@ void read_declarations(ImageFiles& files, const ReadOptions& options, std::vecto
   const FileBytes file = files.read(first.mask.substr(0, folder) + "dataset.json");
   const nlohmann::json table =
       parse_untrusted_json(std::string(reinterpret_cast<const char*>(file.bytes.data()), file.bytes.size()));
-  const auto names_in = [&](const char* key) {  // {"1": "liver"}, or {"liver": 1}
+  // Returns the names under `key` by their number. Both {"1": "liver"} and {"liver": 1} occur.
+  const auto names_in = [&](const char* key) {
     std::map<std::string, std::string> names;
-    if (const auto entries = table.find(key); entries != table.end() && entries->is_object())
-      for (const auto& [name, value] : entries->items())
-        value.is_string() ? names[name] = value.get<std::string>() : names[json_text(value)] = name;
+    const auto entries = table.find(key);
+    if (entries == table.end() || !entries->is_object()) return names;
+    for (const auto& [name, value] : entries->items())
+      if (value.is_string())
+        names[name] = value.get<std::string>();
+      else
+        names[json_text(value)] = name;
     return names;
   };
   contrasts.clear();
@@ -79,7 +87,8 @@ void read_declarations(ImageFiles& files, const ReadOptions& options, std::vecto
       {Finding::kDoubtfulMasks, "it has no readable dataset.json, so all values of its masks are classes"});
 }
 
-/// Throws Error(kData) for the `problems` of files with their `partner`, unless there are none or they may be skipped.
+/// Reports the images that do not fit their `partner` ("masks" or "conditions"), if there are any `problems`. Logs a
+/// warning with --skip-bad, and throws Error(kData) without it or if no training image is left.
 void report_misfits(const std::vector<SkippedFile>& problems, const char* partner, const ImageFiles& files,
                     const ReadOptions& options) {
   if (problems.empty()) return;
@@ -101,7 +110,7 @@ ImageHeader checked_header(const ImageFiles& files, const std::string& name, con
 /// Passes the values [height, width] of each frame of a mask to `take`, as numbers or mask_color()s.
 void decode_mask_values(const ImageFiles& files, const std::string& name, const ImageHeader& header,
                         const ReadOptions& options, const std::function<void(std::span<const double>)>& take) {
-  const int64_t step = header.channels;
+  const int64_t channels = header.channels;
   std::vector<double> values(header.height * header.width);
   int64_t frames = 0;
   const auto check = [&](bool as_in_header) {
@@ -109,14 +118,15 @@ void decode_mask_values(const ImageFiles& files, const std::string& name, const 
   };
   decode_frames(files.read(name).bytes, name, {.slice_axis = options.slice_axis}, [&](Frame& frame) {
     check(++frames <= header.frames &&
-          (header.deep ? std::ssize(frame.values) : std::ssize(frame.pixels)) == std::ssize(values) * step);
-    if (header.deep && step > 1)
-      fail(ErrorCode::kData, "expected one channel in the mask {}, which has more than 8 bits, found {}", name, step);
+          (header.deep ? std::ssize(frame.values) : std::ssize(frame.pixels)) == std::ssize(values) * channels);
+    if (header.deep && channels > 1)
+      fail(ErrorCode::kData, "expected one channel in the mask {}, which has more than 8 bits, found {}", name,
+           channels);
     if (header.deep) std::ranges::copy(frame.values, values.begin());
     for (int64_t p = 0; !header.deep && p < std::ssize(values); ++p) {
-      const uint8_t* const pixel = &frame.pixels[p * step];
-      values[p] = step < 3 ? pixel[0] : mask_color(pixel[0], pixel[1], pixel[2]);
-      if (step % 2 == 0 && pixel[step - 1] < 255)
+      const uint8_t* const pixel = &frame.pixels[p * channels];
+      values[p] = channels < 3 ? pixel[0] : mask_color(pixel[0], pixel[1], pixel[2]);
+      if (channels % 2 == 0 && pixel[channels - 1] < 255)
         fail(ErrorCode::kData, "the mask {} has transparent pixels, whose class is not obvious; save it without alpha",
              name);
     }
@@ -152,6 +162,8 @@ bool are_displaced(const ImageHeader& image, const ImageHeader& mask) {
          distance(3) > 0.5 * std::max({length(0), length(1), length(2)});
 }
 
+/// Compares the header of an entry's mask with those of its image files. If their sizes, orientations or slice orders
+/// do not fit, or a file is unreadable, says so in PairShape::problem instead of throwing.
 PairShape inspect_pair(const ImageFiles& files, const ImageFiles::Entry& entry, const ReadOptions& options) try {
   const auto header_of = [&](const std::string& name) { return checked_header(files, name, options); };
   if (entry.mask.empty()) return {.problem = entry.name + " has no mask"};
@@ -163,14 +175,17 @@ PairShape inspect_pair(const ImageFiles& files, const ImageFiles::Entry& entry, 
     const ImageHeader image = header_of(name);
     if (image.volumes > 1 && entry.contrasts.empty() && mask.frames > 0) shape.volumes = image.frames / mask.frames;
     const bool differs = image.height != mask.height || image.width != mask.width;
+    // A single 2D image may have a mask of another size, if their aspect ratios agree within 1%.
     shape.is_scaled = differs && names.size() == 1 && image.frames == 1 && options.resize != Resize::kRandomCrop &&
                       100 * std::abs(image.height * mask.width - image.width * mask.height) < image.height * mask.width;
     if ((differs && !shape.is_scaled) || image.frames != shape.volumes * mask.frames || image.frames == 0)
       return {.problem = fmt::format("{} has {} x {} x {} pixels, but its mask {} x {} x {}", name, image.frames,
                                      image.height, image.width, mask.frames, mask.height, mask.width)};
-    const std::string &own = image.declared.orientation, &other = mask.declared.orientation;
-    if (!own.empty() && !other.empty() && own != other)
-      return {.problem = fmt::format("{} has the orientation {}, but its mask {}", name, own, other)};
+    const std::string& image_orientation = image.declared.orientation;
+    const std::string& mask_orientation = mask.declared.orientation;
+    if (!image_orientation.empty() && !mask_orientation.empty() && image_orientation != mask_orientation)
+      return {.problem =
+                  fmt::format("{} has the orientation {}, but its mask {}", name, image_orientation, mask_orientation)};
     if (have_opposite_slices(image, mask, options.slice_axis))
       return {.problem = name + " has its slices in the opposite order of its mask"};
     shape.is_displaced |= are_displaced(image, mask);
@@ -195,7 +210,8 @@ bool declares_burned_in_text(const ImageFiles& files, const ImageFiles::Entry& e
          std::ranges::any_of(entry.contrasts, declares);
 }
 
-/// Leaves out whole entries, so that masks and contrasts stay with their images.
+/// Removes the entries whose DICOM files declare identifying text in their pixels, together with their masks and
+/// contrasts. Throws Error(kData) if no training image is left.
 void drop_burned_in_entries(ImageFiles& files) {
   for (auto* entries : {&files.train, &files.test}) {
     std::vector<uint8_t> drops(entries->size());
@@ -219,26 +235,27 @@ void append_channels(RawSplit& split, const RawSplit& more) {
   split.channels += more.channels;
 }
 
-/// Reads each contrast like a dataset of its own, and stacks them.
+/// Reads images whose channels are separate files (contrasts), or the volumes of a 4D file. Each channel is read as a
+/// dataset of its own, so that it gets its own window, and the results are stacked.
 RawSource read_contrasts(const ImageFiles& files, const ReadOptions& options) {
   const int64_t count = files.volumes + std::ssize(files.train.front().contrasts);
   RawSource source = read_image_files(files, options);
   for (int64_t c = 1; c < count; ++c) {
-    ImageFiles other = files;
+    ImageFiles channel_files = files;
     if (files.volumes > 1)
-      other.volume = c;
+      channel_files.volume = c;
     else
-      for (auto* entries : {&other.train, &other.test})
+      for (auto* entries : {&channel_files.train, &channel_files.test})
         for (ImageFiles::Entry& entry : *entries) entry.name = entry.contrasts[c - 1];
-    const RawSource more = read_image_files(std::move(other), options);
-    append_channels(source.train, more.train);
-    if (source.test) append_channels(*source.test, *more.test);
+    const RawSource channel = read_image_files(std::move(channel_files), options);
+    append_channels(source.train, channel.train);
+    if (source.test) append_channels(*source.test, *channel.test);
     PixelInfo& info = source.train.pixel_info;
-    const PixelInfo& own = more.train.pixel_info;
-    info.window_is_from_data |= own.window_is_from_data;
-    info.has_several_windows |= own.has_several_windows || own.window != info.window;
+    const PixelInfo& channel_info = channel.train.pixel_info;
+    info.window_is_from_data |= channel_info.window_is_from_data;
+    info.has_several_windows |= channel_info.has_several_windows || channel_info.window != info.window;
     if (info.has_several_windows) info.window.reset();
-    add_findings(source.train.findings, more.train.findings);
+    add_findings(source.train.findings, channel.train.findings);
   }
   if (files.volumes > 1)
     source.train.findings.push_back(
@@ -246,7 +263,8 @@ RawSource read_contrasts(const ImageFiles& files, const ReadOptions& options) {
   return source;
 }
 
-/// Removes the images that do not fit their masks, and returns the headers of the others' masks.
+/// Checks each image against its mask, and returns the masks' headers by file name. Images that do not fit are removed
+/// with --skip-bad, and are otherwise an error. Also sets files.volumes, and notes scaled or displaced masks.
 std::map<std::string, ImageHeader> check_pairs(ImageFiles& files, const ReadOptions& options) {
   std::map<std::string, ImageHeader> headers;  // by the name of a mask
   std::vector<SkippedFile> problems;
@@ -301,9 +319,11 @@ struct PairSizes {
   bool differ_in_shape = false;  ///< in their aspect ratios
 };
 
+/// Returns the sizes of an entry's image and condition. If their frames or aspect ratios differ, or a file is
+/// unreadable, says so in PairSizes::problem instead of throwing.
 PairSizes inspect_condition(const ImageFiles& files, const ImageFiles::Entry& entry, const ReadOptions& options) try {
-  const ImageHeader image = checked_header(files, entry.name, options),
-                    condition = checked_header(files, entry.condition, options);
+  const ImageHeader image = checked_header(files, entry.name, options);
+  const ImageHeader condition = checked_header(files, entry.condition, options);
   PairSizes sizes{{image.height, image.width}, {condition.height, condition.width}};
   const bool has_same_shape =
       options.resize == Resize::kStretch || have_same_aspect_ratio(sizes.image, sizes.condition);
@@ -313,14 +333,15 @@ PairSizes inspect_condition(const ImageFiles& files, const ImageFiles::Entry& en
     sizes.problem = fmt::format("{} has {} x {} pixels, but its condition {} x {}", entry.name, image.height,
                                 image.width, condition.height, condition.width);
   sizes.differ_in_shape = !has_same_shape;
-  if (sizes.problem.empty()) crop_step_of(sizes.image, sizes.condition, options, entry.name);
+  if (sizes.problem.empty()) crop_step_of(sizes.image, sizes.condition, options, entry.name);  // only as a check
   return sizes;
 } catch (const Error& error) {
   if (error.code() != ErrorCode::kData) throw;
   return {.problem = error.what()};
 }
 
-/// Removes the images that do not fit their conditions, and returns the sizes of the pair with the median scale.
+/// Checks each image against its condition, and returns the sizes of the pair whose ratio of heights is the median.
+/// Images that do not fit are removed with --skip-bad, and are otherwise an error.
 PairSizes check_conditions(ImageFiles& files, const ReadOptions& options) {
   std::vector<SkippedFile> problems;
   std::vector<PairSizes> kept;
@@ -407,29 +428,32 @@ RawSource read_paired_files(ImageFiles files, const ReadOptions& given) {
   MaskDecoder decoder(options, ignored);
   for (RawSplit* split : source.splits()) {
     const std::vector<ImageFiles::Entry>& entries = split == &source.train ? files.train : files.test;
-    std::vector<int64_t> first{0};
+    // An entry yields one sample for each frame and crop. first_sample[i] is the index of the first sample of entry i.
+    std::vector<int64_t> first_sample{0};
     for (const ImageFiles::Entry& entry : entries) {
       const ImageHeader& header = headers.at(entry.mask);
-      first.push_back(first.back() + header.frames * options.crops_of(header.height, header.width));
+      first_sample.push_back(first_sample.back() + header.frames * options.crops_of(header.height, header.width));
     }
-    if (first.back() != split->count)
+    if (first_sample.back() != split->count)
       fail(ErrorCode::kData, "the files of {} changed while they were read", files.name);
     const int64_t area = split->height * split->width;
     const auto masks = split->annotations.masks = std::make_shared<SampleBuffer>(split->count * area);
     ParallelPass("decoding the masks of " + files.name, std::ssize(entries)).run(std::ssize(entries), [&](int64_t i) {
       const std::string& name = entries[i].mask;
       const ImageHeader& header = headers.at(name);
-      auto to = masks->begin() + first[i] * area;
+      auto to = masks->begin() + first_sample[i] * area;
       decode_mask_values(files, name, header, options, [&](std::span<const double> values) {
         const std::vector<uint8_t> mask = decoder.decode(values, header.width, header.format == "JPEG", name);
-        for (int64_t crop = options.crops_of(header.height, header.width); crop > 0; --crop)
-          to = std::ranges::copy(options.resize == Resize::kRandomCrop
-                                     ? random_crop({header.height, header.width, 1, mask}, split->height, split->width,
-                                                   (to - masks->begin()) / area, options.crop_step)
-                                           .pixels
-                                     : resize_mask(mask, header.width, split->height, split->width, options.resize),
-                                 to)
-                   .out;
+        for (int64_t crop = options.crops_of(header.height, header.width); crop > 0; --crop) {
+          const int64_t sample = (to - masks->begin()) / area;  // gives the same patch as for the image
+          const std::vector<uint8_t> fitted =
+              options.resize == Resize::kRandomCrop
+                  ? random_crop({header.height, header.width, 1, mask}, split->height, split->width, sample,
+                                options.crop_step)
+                        .pixels
+                  : resize_mask(mask, header.width, split->height, split->width, options.resize);
+          to = std::ranges::copy(fitted, to).out;
+        }
       });
     });
   }

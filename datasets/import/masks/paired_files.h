@@ -5,9 +5,9 @@
 
 namespace agon {
 
-/// Works like read_image_files() for entries with masks, conditions or contrasts. Contrasts, also those in a 4D volume,
-/// become channels with a window each. Conditions keep their scale relative to the images. Throws Error(kData) if the
-/// files of an entry differ in their aspect ratio.
+/// Works like read_image_files() for images that come with masks, conditions or contrasts. Contrasts are further scans
+/// of the same subject, such as MRI sequences, in separate files or in one 4D volume; each becomes a channel with its
+/// own window. Conditions keep their scale relative to the images. Throws Error(kData) if an image's files do not fit.
 RawSource read_paired_files(ImageFiles files, const ReadOptions& options);
 
 }  // namespace agon

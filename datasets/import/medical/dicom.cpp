@@ -32,10 +32,14 @@ std::string decoder_path() {
 /// Owns a decoder process. It ends when its socket is closed, so it never outlives agon.
 class Decoder {
  public:
+  /// Starts the process with a socket as its standard input, and waits for its first byte. Throws Error(kRun) on
+  /// failure.
   Decoder() {
-    std::string path = decoder_path(), libraries = "LD_LIBRARY_PATH=";
+    std::string path = decoder_path();
+    std::string libraries = "LD_LIBRARY_PATH=";
     if (const char* folders = std::getenv("LD_LIBRARY_PATH")) libraries += folders;
-    char *arguments[] = {path.data(), nullptr}, *environment[] = {libraries.data(), nullptr};
+    char* arguments[] = {path.data(), nullptr};
+    char* environment[] = {libraries.data(), nullptr};
     int ends[2];
     if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) != 0)
       fail(ErrorCode::kRun, "cannot start {}: {}", path, std::strerror(errno));
@@ -91,6 +95,7 @@ class DecoderPool {
   std::vector<std::unique_ptr<Decoder>> idle_;
 };
 
+/// Throws Error(kData) if `status` reports a failure. A valid file without pixels is no failure.
 void check_status(DicomStatus status, const DecodeJob& job) {
   switch (status) {
     case DicomStatus::kOk:
@@ -120,6 +125,7 @@ constexpr std::pair<DicomRemark, const char*> kRemarks[] = {
     {kCtWithoutRescale, "a CT image has no Rescale Intercept, so its values may not be Hounsfield units"},
     {kPadded, "pixels with the Pixel Padding Value are black, and do not count for the window"}};
 
+/// Converts the decoder's description of a file to an ImageHeader.
 ImageHeader header_of(const DicomReply& reply) {
   ImageHeader header{.frames = reply.frames,
                      .height = reply.height,
@@ -141,6 +147,8 @@ ImageHeader header_of(const DicomReply& reply) {
   return header;
 }
 
+/// Sends the job's file to `decoder`, and passes the header and the frames that come back on to `job`. `reply` keeps
+/// the last reply, so that the caller can tell after an exception whether the decoder is still usable.
 void decode_with(const Decoder& decoder, DecodeJob& job, DicomReply& reply) {
   const auto check = [&](bool alive) {
     if (!alive) job.corrupt("GDCM crashed on it, or exceeded its limits of time and memory");
@@ -176,6 +184,7 @@ void decode_with(const Decoder& decoder, DecodeJob& job, DicomReply& reply) {
   }
 }
 
+/// Implements ImageCodec::decode for DICOM, with a decoder process from a shared pool.
 void decode(DecodeJob& job) {
   static DecoderPool pool;
   std::unique_ptr<Decoder> decoder = pool.take();

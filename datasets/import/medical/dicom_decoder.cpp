@@ -56,7 +56,8 @@ void require(bool condition, DicomStatus status) {
   if (!condition) throw status;
 }
 
-/// Limits this process to what `bytes` of data can need: memory in all, and CPU time from now on.
+/// Limits the memory of this process, and its CPU time from now on, to what decoding `bytes` of data with `threads`
+/// extra threads can need. A corrupt file then cannot exhaust the machine.
 void limit_resources(uint64_t bytes, uint64_t threads = 0) {
   constexpr uint64_t kBaseBytes = 1 << 28, kStackBytes = 1 << 24;
   rlimit memory{};
@@ -163,7 +164,8 @@ std::vector<double> numbers_of(const DataSet& data, const Tag& tag) {
   return numbers;
 }
 
-/// Returns numbers_of() an attribute, which enhanced files have in the functional group `group` (C.7.6.16).
+/// Returns the numbers of the attribute `tag`. Enhanced multi-frame files keep it in the functional group `group`,
+/// which is shared or else taken from the first frame (C.7.6.16).
 std::vector<double> frame_numbers(const DataSet& data, const Tag& group, const Tag& tag) {
   if (data.FindDataElement(tag)) return numbers_of(data, tag);
   for (const Tag& groups : {kSharedFunctionalGroups, kPerFrameFunctionalGroups})
@@ -173,7 +175,7 @@ std::vector<double> frame_numbers(const DataSet& data, const Tag& group, const T
   return {};
 }
 
-/// Sets what kind of image `data` is, and how it lies in the patient. Ignores attributes that are not valid.
+/// Sets the modality, units, intent, pixel size and patient orientation in `header`. Ignores invalid attributes.
 void describe_image(const DataSet& data, DicomReply& header) {
   const auto term = [&](const Tag& tag) {
     const auto found = std::ranges::find(kDicomTerms, first_text(data, tag));
@@ -206,7 +208,10 @@ void describe_image(const DataSet& data, DicomReply& header) {
 /// Holds a modality LUT (C.11.1.1.1) or one color of a palette (C.7.6.3.1.5).
 struct Lut {
   Lut(std::string_view descriptor, std::string_view data, bool is_signed) {
-    const auto declared = static_cast<int64_t>(integer_at(descriptor, 0, 2)), count = declared == 0 ? 65536 : declared;
+    // The descriptor has three 16-bit fields: the number of entries (0 means 65536), the first value, and the bit
+    // depth.
+    const auto declared = static_cast<int64_t>(integer_at(descriptor, 0, 2));
+    const int64_t count = declared == 0 ? 65536 : declared;
     require(descriptor.size() == 6 && std::ssize(data) >= count, DicomStatus::kInvalidAttributes);
     const auto start = static_cast<uint16_t>(integer_at(descriptor, 2, 2));
     first = is_signed ? static_cast<int16_t>(start) : start;
@@ -229,6 +234,7 @@ struct GrayTransform {
   Window window;
 };
 
+/// Returns the range of values that Window Center and Window Width define, or {0, 0} if they are missing.
 Window window_of(const DataSet& data) {
   const std::optional<double> center = first_number(data, kWindowCenter), width = first_number(data, kWindowWidth);
   if (!center || !width || *width <= 0) return {};
@@ -262,19 +268,27 @@ std::string decode_rle(std::string_view frame, int64_t pixels, int samples, int 
   require(static_cast<int64_t>(integer_at(frame, 0, 4)) == segments, DicomStatus::kUndecodable);
   std::string result;
   for (int s = 0; s < segments; ++s) {
-    const size_t begin = integer_at(frame, 4 + 4 * s, 4),
-                 end = s + 1 < segments ? integer_at(frame, 8 + 4 * s, 4) : frame.size();
+    // The frame's 64-byte header holds the number of segments, and then their offsets.
+    const size_t begin = integer_at(frame, 4 + 4 * s, 4);
+    const size_t end = s + 1 < segments ? integer_at(frame, 8 + 4 * s, 4) : frame.size();
     require(begin >= 64 && begin <= end && end <= frame.size(), DicomStatus::kUndecodable);
     std::string plane;
     for (std::string_view rest = frame.substr(begin, end - begin); rest.size() >= 2;) {  // PackBits
       const int code = static_cast<int8_t>(rest[0]);  // NOLINT(bugprone-signed-char-misuse): the codes are signed.
-      if (code >= 0) plane += rest.substr(1, code + 1);
-      if (code < 0 && code != -128) plane.append(1 - code, rest[1]);
-      rest.remove_prefix(std::min<size_t>(code >= 0 ? code + 2 : code == -128 ? 1 : 2, rest.size()));
+      size_t consumed = 1;                            // The code -128 does nothing.
+      if (code >= 0) {                                // code + 1 literal bytes
+        plane += rest.substr(1, code + 1);
+        consumed = code + 2;
+      } else if (code != -128) {  // one byte, repeated 1 - code times
+        plane.append(1 - code, rest[1]);
+        consumed = 2;
+      }
+      rest.remove_prefix(std::min(consumed, rest.size()));
     }
     constexpr int64_t kMaxPadding = 2;
     require(std::ssize(plane) >= pixels && std::ssize(plane) <= pixels + kMaxPadding, DicomStatus::kUndecodable);
     result.resize(pixels * segments);
+    // Interleave the segments, and reverse the bytes of each sample to little-endian.
     const int offset = s / sample_bytes * sample_bytes + sample_bytes - 1 - s % sample_bytes;
     for (int64_t i = 0; i < pixels; ++i) result[i * segments + offset] = plane[i];
   }
@@ -284,6 +298,7 @@ std::string decode_rle(std::string_view frame, int64_t pixels, int samples, int 
 /// Decodes the frames of a parsed file. Throws DicomStatus.
 class DicomImage {
  public:
+  /// Validates the attributes that describe `pixels`, and fills header(). Decodes no frame yet.
   DicomImage(const DataSet& data, const gdcm::DataElement& pixels, const gdcm::TransferSyntax& syntax)
       : pixels_(pixels), syntax_(syntax) {
     read_layout(data);
@@ -310,6 +325,7 @@ class DicomImage {
     remark(kInverseShape, photometric_ == Photometric::MONOCHROME2 && shape == "INVERSE");
     remark(kIdentityShape, photometric_ == Photometric::MONOCHROME1 && shape == "IDENTITY");
     header_.channels = palette_.empty() ? samples_ : 3;
+    // Frames are sent as floats unless their values can be shown as 8-bit pixels without rescaling or windowing.
     header_.deep = palette_.empty() && (stored_.bits > 8 || stored_.kind != SampleType::kUnsigned || modality_lut_ ||
                                         std::ranges::any_of(transforms_, changes_bytes));
     if (header_.deep && !transforms_.empty() && stored_.kind != SampleType::kFloat) read_padding(data);
@@ -317,7 +333,8 @@ class DicomImage {
 
   const DicomReply& header() const { return header_; }
 
-  /// Sends one frame. Returns false if the plugin is gone.
+  /// Decodes frame `index` and sends it to the plugin: as floats after the modality rescale if header().deep is set,
+  /// and otherwise as 8-bit pixels. Returns false if the plugin is gone.
   bool send_frame(int64_t index) const {
     std::vector<double> values = stored_values(index);
     DicomReply reply = header_;
@@ -330,8 +347,10 @@ class DicomImage {
         return modality_lut_ ? (*modality_lut_)(value) : value * transform.slope + transform.intercept;
       };
       for (double& value : values) value = rescaled(value);
-      const auto one = static_cast<float>(rescaled(padding_.low)), other = static_cast<float>(rescaled(padding_.high));
-      reply.padding = {std::min(one, other), std::max(one, other)};
+      // A negative slope reverses the ends of the padding range.
+      const auto padding_start = static_cast<float>(rescaled(padding_.low));
+      const auto padding_end = static_cast<float>(rescaled(padding_.high));
+      reply.padding = {std::min(padding_start, padding_end), std::max(padding_start, padding_end)};
       reply.range = modality_lut_ ? modality_lut_->range() : stored_.range(transform.slope, transform.intercept);
       if (header_.deep) reply.window = transform.window;
     }
@@ -363,8 +382,8 @@ class DicomImage {
   /// Reads the stored values that mark pixels outside the image (C.7.5.1.1.2).
   void read_padding(const DataSet& data) {
     if (bytes_of(data, kPixelPaddingValue).size() != 2) return;
-    const int value = unsigned_short(data, kPixelPaddingValue),
-              limit = unsigned_short(data, kPixelPaddingRangeLimit, value);
+    const int value = unsigned_short(data, kPixelPaddingValue);
+    const int limit = unsigned_short(data, kPixelPaddingRangeLimit, value);
     const auto stored = [&](int bits) -> double {
       return stored_.kind == SampleType::kSigned ? static_cast<int16_t>(bits) : bits;
     };
@@ -372,6 +391,8 @@ class DicomImage {
     remark(kPadded, true);
   }
 
+  /// Reads the size, sample type and color space of the frames (C.7.6.3). Throws DicomStatus if they are invalid or
+  /// unsupported.
   void read_layout(const DataSet& data) {
     const double frames = std::max(first_number(data, kNumberOfFrames).value_or(1), 1.0);
     header_.height = unsigned_short(data, kRows);
@@ -392,9 +413,8 @@ class DicomImage {
     remark(kShiftedBits, shift_ > 0);
 
     const std::string name(first_text(data, kPhotometricInterpretation));
-    photometric_ = !name.empty()   ? Photometric::GetPIType(name.c_str())
-                   : samples_ == 1 ? Photometric::MONOCHROME2
-                                   : Photometric::RGB;
+    const Photometric::PIType fallback = samples_ == 1 ? Photometric::MONOCHROME2 : Photometric::RGB;
+    photometric_ = name.empty() ? fallback : Photometric::GetPIType(name.c_str());
     const auto is = [&](auto... kinds) { return ((photometric_ == kinds) || ...); };
     const bool known_colors =
         samples_ == 1 ? is(Photometric::MONOCHROME1, Photometric::MONOCHROME2, Photometric::PALETTE_COLOR)
@@ -405,7 +425,8 @@ class DicomImage {
                                 : (allocated_.bits == 1 && samples_ == 1) || allocated_.bits == 8 ||
                                       allocated_.bits == 16 || allocated_.bits == 32;
     require(known_colors && known_bits, DicomStatus::kUnsupportedPixels);
-    // Two pixels share their chroma. Some programs keep this name for data that they have decompressed.
+    // In YBR_FULL_422, two pixels share their chroma. Some programs keep that name after decompressing to full
+    // resolution, so the length of the data decides.
     subsampled_ = is(Photometric::YBR_FULL_422) && pixels_.GetByteValue() &&
                   std::ssize(bytes_of(pixels_)) < header_.frames * native_frame_bits() / 8;
     require(!subsampled_ || (header_.width % 2 == 0 && !planar_), DicomStatus::kInvalidAttributes);
@@ -444,18 +465,20 @@ class DicomImage {
                 allocated_.bits >= 8,
             DicomStatus::kUnsupportedSyntax);
     const gdcm::SequenceOfFragments& fragments = *pixels_.GetSequenceOfFragments();
-    const bool one_each = static_cast<int64_t>(fragments.GetNumberOfFragments()) == header_.frames;
+    const bool one_fragment_per_frame = static_cast<int64_t>(fragments.GetNumberOfFragments()) == header_.frames;
     for (auto fragment = fragments.Begin(); fragment != fragments.End(); ++fragment) {
       const std::string_view bytes = bytes_of(*fragment);
+      // A new frame begins with the magic number of JPEG, of a JPEG 2000 codestream, or of a JP2 file.
       const bool starts_image = bytes.starts_with("\xff\xd8\xff") || bytes.starts_with("\xff\x4f\xff\x51") ||
                                 bytes.starts_with(std::string_view("\0\0\0\x0cjP  ", 8));
-      if (compressed_.empty() || one_each || starts_image) compressed_.emplace_back();
+      if (compressed_.empty() || one_fragment_per_frame || starts_image) compressed_.emplace_back();
       compressed_.back() += bytes;
     }
     require(std::ssize(compressed_) >= header_.frames, DicomStatus::kTruncated);
     require(std::ssize(compressed_) == header_.frames, DicomStatus::kInvalidAttributes);
   }
 
+  /// Reads the red, green and blue lookup tables of a palette image, and scales 16-bit entries to 8 bits.
   void read_palette(const DataSet& data) {
     double highest = 0;
     for (uint16_t c = 0; c < 3; ++c) {
@@ -499,8 +522,8 @@ class DicomImage {
     remark(kCtWithoutRescale, first_text(data, kModality) == "CT" && stored_.bits > 8 && !rescales && !modality_lut_);
   }
 
-  /// Returns the interleaved samples of a compressed frame, and sets `type`: a codec may use another size than
-  /// declared.
+  /// Decompresses frame `index`, and returns its interleaved samples. Updates type.bits, because a codec may return
+  /// another sample size than the file declares.
   std::string decompress(int64_t index, SampleType& type) const {
     if (syntax_ == gdcm::TransferSyntax::RLELossless)
       return decode_rle(compressed_[index], header_.height * header_.width, samples_, type.bits / 8);
@@ -549,20 +572,27 @@ class DicomImage {
     const int64_t frame_bytes = native_frame_bits() / 8;
     std::string bytes =
         native ? std::string(bytes_of(pixels_).substr(index * frame_bytes, frame_bytes)) : decompress(index, type);
-    if (type == SampleType{.bits = 32} &&
-        syntax_ == gdcm::TransferSyntax::ExplicitVRBigEndian)  // GDCM swaps 16-bit words
+    // GDCM swaps big-endian data in 16-bit words, so the halves of 32-bit samples are still to be exchanged.
+    if (type == SampleType{.bits = 32} && syntax_ == gdcm::TransferSyntax::ExplicitVRBigEndian)
       for (size_t i = 0; i < bytes.size(); i += 4) std::rotate(&bytes[i], &bytes[i + 2], &bytes[i] + 4);
 
     values.resize(pixels * samples_);
     for_each_sample(bytes.data(), type, std::ssize(bytes) * 8 / type.bits, [&](int64_t i, double value) {
-      if (type.kind != SampleType::kFloat) {  // the unused high bits may hold overlays
-        const int64_t size = int64_t{1} << stored_.bits, low_bits = static_cast<int64_t>(value) >> shift_ & (size - 1);
-        value = static_cast<double>(stored_.kind == SampleType::kSigned && 2 * low_bits >= size ? low_bits - size
-                                                                                                : low_bits);
+      if (type.kind != SampleType::kFloat) {
+        // Keep only the stored bits, since the others may hold overlays, and extend the sign.
+        const int64_t levels = int64_t{1} << stored_.bits;
+        const int64_t stored_bits = (static_cast<int64_t>(value) >> shift_) & (levels - 1);
+        const bool is_negative = stored_.kind == SampleType::kSigned && 2 * stored_bits >= levels;
+        value = static_cast<double>(is_negative ? stored_bits - levels : stored_bits);
       }
-      if (!subsampled_)
+      if (!subsampled_) {
         values[native && planar_ ? i % pixels * samples_ + i / pixels : i] = value;
-      else if (const int64_t pair = i / 4 * 6, k = i % 4; k < 2)  // Y1 Y2 Cb Cr
+        return;
+      }
+      // Each four samples (Y1, Y2, Cb, Cr) become two pixels (Y1, Cb, Cr, Y2, Cb, Cr).
+      const int64_t pair = i / 4 * 6;
+      const int64_t k = i % 4;
+      if (k < 2)
         values[pair + 3 * k] = value;
       else
         values[pair + k - 1] = values[pair + k + 2] = value;
@@ -591,7 +621,8 @@ class DicomImage {
   std::vector<Lut> palette_;  ///< red, green and blue, in [0, 256)
 };
 
-/// Answers a request. Returns true if no codec was involved. Throws DicomStatus, or whatever GDCM throws.
+/// Parses `file`, and sends its header and, if requested, its frames. Returns false if a decompressor has run, after
+/// which the process should be replaced. Throws DicomStatus, or whatever GDCM throws.
 bool answer(const DicomRequest& request, std::string& file) {
   MemoryBuffer buffer(file);
   std::istream stream(&buffer);
@@ -629,8 +660,8 @@ bool answer(const DicomRequest& request, std::string& file) {
   throw DicomStatus::kNoPixels;
 }
 
-/// Answers requests in a forked process, and returns false if the plugin is gone. Returns true, to be replaced by a
-/// fresh process, after anything that may have corrupted or leaked memory.
+/// Answers requests in a forked process. Returns false if the plugin is gone. Returns true when a fresh process should
+/// take over: after a failure, a compressed file or 100 requests, any of which may have corrupted or leaked memory.
 bool serve() {
   constexpr int kMaxRequests = 100;
   prctl(PR_SET_PDEATHSIG, SIGKILL);
@@ -657,6 +688,8 @@ bool serve() {
 }  // namespace
 }  // namespace agon
 
+/// Tells the plugin that the decoder is ready, and then forks one serve() process after another until the plugin is
+/// gone.
 int main() {
   using namespace agon;
   prctl(PR_SET_DUMPABLE, 0);  // a core dump would hold the patient's attributes

@@ -31,7 +31,8 @@ enum class DicomStatus : int32_t {
   kUnsupportedPixels,
 };
 
-/// Lists the defined terms that the decoder reports, by index, of Modality, Units and Presentation Intent Type.
+/// Lists the values of the attributes Modality, Units and Presentation Intent Type that the decoder recognizes. It
+/// reports an index into this list, so that no text of a file leaves it; 0 stands for any other value.
 constexpr std::string_view kDicomTerms[] = {"",
                                             "CR",
                                             "CT",

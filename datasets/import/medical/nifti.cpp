@@ -87,16 +87,18 @@ void read_geometry(const Header& header, Nifti& nifti) {
   if (header.sform_code > 0 || header.qform_code > 0)
     nifti.affine = std::array{std::to_array(affine.m[0]), std::to_array(affine.m[1]), std::to_array(affine.m[2])};
   const int unit = XYZT_TO_SPACE(header.xyzt_units);
+  double millimeters_per_unit = 1;
+  if (unit == NIFTI_UNITS_METER) millimeters_per_unit = 1e3;
+  if (unit == NIFTI_UNITS_MICRON) millimeters_per_unit = 1e-3;
   for (int axis = 0; axis < 3; ++axis) {
-    nifti.spacing[axis] = std::abs(header.pixdim[axis + 1]) * (unit == NIFTI_UNITS_METER    ? 1e3
-                                                               : unit == NIFTI_UNITS_MICRON ? 1e-3
-                                                                                            : 1);
-    nifti.directions[axis] =
-        closest_direction({-affine.m[0][axis], -affine.m[1][axis], affine.m[2][axis]});  // from RAS
+    nifti.spacing[axis] = std::abs(header.pixdim[axis + 1]) * millimeters_per_unit;
+    // NIfTI's x and y point right and anterior (RAS), and DICOM's left and posterior (LPS).
+    nifti.directions[axis] = closest_direction({-affine.m[0][axis], -affine.m[1][axis], affine.m[2][axis]});
   }
 }
 
-/// Parses a header whose first four bytes, `start`, have been read.
+/// Reads and validates a NIfTI-1 or NIfTI-2 header in either byte order. `start` holds its first four bytes, which have
+/// already been read from `file`.
 template <class Header>
 Nifti read_header(const std::string& start, SequentialFile& file, const DecodeJob& job) {
   Header header{};
@@ -127,7 +129,8 @@ Nifti read_header(const std::string& start, SequentialFile& file, const DecodeJo
   return nifti;
 }
 
-/// Converts the voxels of one slice, which are in row-major order.
+/// Converts the row-major `voxels` of one slice to a frame: to rescaled floats if `deep` is set, and otherwise to 8-bit
+/// pixels. May swap the bytes of `voxels` in place.
 Frame to_frame(std::string& voxels, const Nifti& nifti, bool deep) {
   if (!deep) return {.pixels = {voxels.begin(), voxels.end()}};
   const int bytes = nifti.type.bits / 8;
@@ -141,10 +144,10 @@ Frame to_frame(std::string& voxels, const Nifti& nifti, bool deep) {
   return frame;
 }
 
-/// Returns the axes along which the rows and the columns of a slice are counted: it is nibabel's data.take(index,
-/// axis).
+/// Returns the volume's axes that become the rows and the columns of a slice along `axis`, as in numpy.take().
 std::pair<int, int> plane_axes(int axis) { return {axis == 0 ? 1 : 0, axis == 2 ? 1 : 2}; }
 
+/// Implements ImageCodec::decode for NIfTI. Each slice along DecodeOptions::slice_axis becomes a frame.
 void decode(DecodeJob& job) {
   const int axis = job.options().slice_axis;
   if (axis < 0 || axis > 2) fail(ErrorCode::kUsage, "expected a slice axis of 0, 1 or 2, got {}", axis);
@@ -195,6 +198,7 @@ void decode(DecodeJob& job) {
   file.finish();
 }
 
+/// Compresses `bytes` into a gzip file. Throws Error(kRun) if zlib fails.
 std::string gzip(const std::string& bytes) {
   constexpr int kGzip = 16 + MAX_WBITS, kMemoryLevel = 8;
   z_stream stream{};
@@ -211,7 +215,8 @@ std::string gzip(const std::string& bytes) {
   return result;
 }
 
-/// Encodes voxels of unit size without an orientation. Channels become the fourth axis, unless they are 8-bit RGB.
+/// Returns the bytes of a NIfTI-1 file for `raster`, with voxels of unit size and no orientation. Channels become the
+/// fourth axis, unless they are 8-bit RGB. Throws Error(kUsage) if the raster is too large for the format.
 std::string encode(const Raster& raster) {
   const auto [row_axis, column_axis] = plane_axes(raster.slice_axis);
   const bool is_rgb = raster.is_color && raster.channels == 3 && raster.type == SampleType{};
@@ -230,11 +235,14 @@ std::string encode(const Raster& raster) {
   std::ranges::copy(shape, header.dim + 1);
   header.dim[0] = shape[3] > 1 ? 4 : 3;
   header.bitpix = static_cast<short>(8 * voxel_bytes);
-  header.datatype = is_rgb                                    ? DT_RGB24
-                    : raster.type.kind == SampleType::kFloat  ? DT_FLOAT32
-                    : raster.type.kind == SampleType::kSigned ? DT_INT16
-                    : raster.type.bits == 16                  ? DT_UINT16
-                                                              : DT_UINT8;
+  if (is_rgb)
+    header.datatype = DT_RGB24;
+  else if (raster.type.kind == SampleType::kFloat)
+    header.datatype = DT_FLOAT32;
+  else if (raster.type.kind == SampleType::kSigned)
+    header.datatype = DT_INT16;
+  else
+    header.datatype = raster.type.bits == 16 ? DT_UINT16 : DT_UINT8;
   std::strcpy(header.descrip, kGeneratedSignature);
   std::strcpy(header.magic, "n+1");
 

@@ -33,10 +33,12 @@ T check(T status) {
   throw std::runtime_error(reason);
 }
 
-/// Resizes the file `out` and maps it. Reserves its blocks, so that a full disk is not mistaken for a crash.
+/// Resizes the file `out` to `bytes` and returns its memory mapping. Exits with kHdf5WriteError + errno on failure. The
+/// blocks are reserved first, because writing to a mapping on a full disk would look like a crash.
 char* output(int out, size_t bytes) {
   const auto size = static_cast<off_t>(bytes);
-  const int error = ftruncate(out, size) != 0 ? errno : size > 0 ? posix_fallocate(out, 0, size) : 0;
+  int error = ftruncate(out, size) != 0 ? errno : 0;
+  if (error == 0 && size > 0) error = posix_fallocate(out, 0, size);
   void* const memory = mmap(nullptr, std::max<size_t>(bytes, 1), PROT_READ | PROT_WRITE, MAP_SHARED, out, 0);
   if (error != 0 || memory == MAP_FAILED) std::_Exit(kHdf5WriteError + (error != 0 ? error : errno));
   return static_cast<char*>(memory);
@@ -59,7 +61,7 @@ bool with_file(const char* path, int out, const Use& use) {
   }
 }
 
-/// Returns why a dataset is not read, or "".
+/// Returns why a dataset cannot be read safely (its data are in other files, or need a filter plugin); empty if it can.
 std::string obstacle(hid_t dataset) {
   const hid_t properties = check(H5Dget_create_plist(dataset));
   if (H5Pget_layout(properties) == H5D_VIRTUAL || H5Pget_external_count(properties) != 0) return "data in other files";
@@ -70,6 +72,7 @@ std::string obstacle(hid_t dataset) {
   return "";
 }
 
+/// Returns a dataset's entry for Hdf5Plugin::list: its "shape", and its "type" or, if it cannot be read, "other".
 nlohmann::json describe(hid_t dataset) {
   if (const std::string reason = obstacle(dataset); !reason.empty())
     return {{"shape", nlohmann::json::array()}, {"other", reason}};
@@ -77,17 +80,23 @@ nlohmann::json describe(hid_t dataset) {
   std::vector<hsize_t> shape(check(H5Sget_simple_extent_ndims(space)));
   check(H5Sget_simple_extent_dims(space, shape.data(), nullptr));
   hid_t type = check(H5Dget_type(dataset));
-  const bool boolean = H5Tget_class(type) == H5T_ENUM && H5Tget_size(type) == 1 && H5Tget_nmembers(type) == 2;  // h5py
+  // h5py stores booleans as a one-byte enum with two members.
+  const bool boolean = H5Tget_class(type) == H5T_ENUM && H5Tget_size(type) == 1 && H5Tget_nmembers(type) == 2;
   if (H5Tget_class(type) == H5T_ENUM) type = check(H5Tget_super(type));
   const H5T_class_t kind = H5Tget_class(type);
   if (kind == H5T_STRING && static_cast<size_t>(H5Sget_simple_extent_npoints(space)) <= kMaxStrings)
     return {{"shape", shape}, {"type", "strings"}};
   if (kind != H5T_INTEGER && kind != H5T_FLOAT) return {{"shape", shape}, {"other", "records or sequences"}};
-  const char* letter = boolean ? "b" : kind == H5T_FLOAT ? "f" : H5Tget_sign(type) == H5T_SGN_NONE ? "u" : "i";
+  const char* letter = "f";  // NumPy's code for the kind
+  if (boolean)
+    letter = "b";
+  else if (kind == H5T_INTEGER)
+    letter = H5Tget_sign(type) == H5T_SGN_NONE ? "u" : "i";
   return {{"shape", shape},
           {"type", (H5Tget_order(type) == H5T_ORDER_BE ? ">" : "<") + (letter + std::to_string(H5Tget_size(type)))}};
 }
 
+/// Implements Hdf5Plugin::list. Soft and external links are listed, but not followed.
 bool list_datasets(const char* path, int out) {
   return with_file(path, out, [&](hid_t file) {
     std::vector<std::pair<std::string, bool>> links;  // name, is a hard link
@@ -98,22 +107,23 @@ bool list_datasets(const char* path, int out) {
     };
     if (check(H5Lvisit(file, H5_INDEX_NAME, H5_ITER_INC, collect, &links)) > 0)
       throw std::runtime_error("expected a few arrays, found over 10,000; join the samples with numpy.stack()");
-    nlohmann::json all = nlohmann::json::array();
-    for (const auto& [name, hard] : links) {
+    nlohmann::json entries = nlohmann::json::array();
+    for (const auto& [name, is_hard_link] : links) {
       nlohmann::json entry = {{"shape", nlohmann::json::array()}, {"other", "a link, which is not followed"}};
-      if (hard) {
+      if (is_hard_link) {
         const hid_t object = check(H5Oopen(file, name.c_str(), H5P_DEFAULT));
         if (H5Iget_type(object) != H5I_DATASET) continue;
         entry = describe(object);
       }
       entry["name"] = name;
-      all.push_back(std::move(entry));
+      entries.push_back(std::move(entry));
     }
-    write_text(out, json_text(all));
+    write_text(out, json_text(entries));
   });
 }
 
-/// Reads the `bytes` bytes of a dataset in slabs of whole chunks. The library takes kilobytes for each chunk of a read.
+/// Reads a whole dataset of `bytes` bytes into `to`. A chunked dataset is read in slabs of whole chunks along its first
+/// axis, because libhdf5 allocates kilobytes of memory for every chunk that one read touches.
 void read_in_slabs(hid_t dataset, hid_t type, char* to, size_t bytes) {
   const hid_t space = check(H5Dget_space(dataset)), properties = check(H5Dget_create_plist(dataset));
   const int rank = check(H5Sget_simple_extent_ndims(space));
@@ -124,9 +134,12 @@ void read_in_slabs(hid_t dataset, hid_t type, char* to, size_t bytes) {
   std::vector<hsize_t> shape(rank), chunk(rank), start(rank);
   check(H5Sget_simple_extent_dims(space, shape.data(), nullptr));
   check(H5Pget_chunk(properties, rank, chunk.data()));
-  const hsize_t rows = shape[0], row_bytes = bytes / rows, step = std::clamp<hsize_t>(chunk[0], 1, rows);
+  const hsize_t rows = shape[0];
+  const hsize_t row_bytes = bytes / rows;
+  const hsize_t chunk_rows = std::clamp<hsize_t>(chunk[0], 1, rows);
   for (; start[0] < rows; start[0] += shape[0]) {
-    shape[0] = std::min(rows - start[0], step * std::clamp<hsize_t>(kSlabBytes / (step * row_bytes), 1, 256));
+    shape[0] =
+        std::min(rows - start[0], chunk_rows * std::clamp<hsize_t>(kSlabBytes / (chunk_rows * row_bytes), 1, 256));
     const hid_t slab = check(H5Screate_simple(rank, shape.data(), nullptr));
     check(H5Sselect_hyperslab(space, H5S_SELECT_SET, start.data(), nullptr, shape.data(), nullptr));
     check(H5Dread(dataset, type, slab, space, H5P_DEFAULT, to + start[0] * row_bytes));
@@ -134,9 +147,11 @@ void read_in_slabs(hid_t dataset, hid_t type, char* to, size_t bytes) {
   }
 }
 
+/// Implements Hdf5Plugin::read. Refuses a dataset that declares implausibly more bytes than the file stores.
 bool read_dataset(const char* path, const char* name, int out) {
   return with_file(path, out, [&](hid_t file) {
-    const hid_t dataset = check(H5Dopen2(file, name, H5P_DEFAULT)), type = check(H5Dget_type(dataset));
+    const hid_t dataset = check(H5Dopen2(file, name, H5P_DEFAULT));
+    const hid_t type = check(H5Dget_type(dataset));
     const auto count = static_cast<size_t>(check(H5Sget_simple_extent_npoints(check(H5Dget_space(dataset)))));
     const size_t size = H5Tget_size(type);
     hsize_t file_bytes = 0;
@@ -151,11 +166,17 @@ bool read_dataset(const char* path, const char* name, int out) {
     if (check(H5Tis_variable_str(type))) {
       std::vector<char*> strings(count);
       read(static_cast<void*>(strings.data()));
-      for (const char* one : strings) (text += one ? one : "") += '\0';
+      for (const char* string : strings) {
+        if (string) text += string;
+        text += '\0';
+      }
     } else {
       std::vector<char> padded(count * size);
       read(padded.data());
-      for (size_t i = 0; i < padded.size(); i += size) text.append(&padded[i], strnlen(&padded[i], size)) += '\0';
+      for (size_t i = 0; i < padded.size(); i += size) {
+        text.append(&padded[i], strnlen(&padded[i], size));
+        text += '\0';
+      }
     }
     write_text(out, text);
   });

@@ -117,9 +117,9 @@ struct Page {
   int orientation = 1;
   SampleType type;
   uint16_t photometric = 0;
-  int64_t samples = 0;   ///< per pixel, as stored
-  int64_t colors = 0;    ///< of which this many make the color
-  Alpha alpha = kNone;   ///< the meaning of the sample after those
+  int64_t samples = 0;   ///< stored samples per pixel
+  int64_t colors = 0;    ///< how many of those hold the color: 1, 3 or 4; 0 for an unsupported color space
+  Alpha alpha = kNone;   ///< the meaning of the first sample after the color samples
   bool reduced = false;  ///< a thumbnail, a level of a pyramid or a mask
 
   /// Returns true if a gray or RGB page has further samples that are not just alpha, such as near infrared.
@@ -137,6 +137,7 @@ struct Page {
   }
 };
 
+/// Reads the size, sample type, color space and kind of alpha of the current page from its tags.
 Page describe_page(const TiffFile& file) {
   Page page{.height = file.tag<uint32_t>(TIFFTAG_IMAGELENGTH),
             .width = file.tag<uint32_t>(TIFFTAG_IMAGEWIDTH),
@@ -166,8 +167,10 @@ Page describe_page(const TiffFile& file) {
     default:  // check_supported() refuses a page without colors.
       break;
   }
-  uint16_t count = 0, *extra = nullptr;
   if (page.colors == 4 || page.samples <= page.colors) return page;
+  // The page has extra samples. The first of them may be alpha.
+  uint16_t count = 0;
+  uint16_t* extra = nullptr;
   if (!TIFFGetField(file.get(), TIFFTAG_EXTRASAMPLES, &count, &extra) || count == 0)
     page.alpha = page.colors == 3 && page.samples == 4 ? Page::kStraight : Page::kNone;  // as Pillow assumes
   else if (extra[0] != EXTRASAMPLE_UNSPECIFIED)
@@ -175,6 +178,7 @@ Page describe_page(const TiffFile& file) {
   return page;
 }
 
+/// Throws Error(kData) if the color space, the number of samples or the sample type of `page` cannot be decoded.
 void check_supported(const Page& page, const DecodeJob& job) {
   if (page.colors == 0) job.unsupported(fmt::format("the photometric interpretation {}", page.photometric));
   if (page.samples < page.colors) job.corrupt("too few samples per pixel");
@@ -183,9 +187,11 @@ void check_supported(const Page& page, const DecodeJob& job) {
                     "save the images as a .npy array of floats");
   const bool integer = page.type.kind == SampleType::kUnsigned && page.type.bits <= 16;
   const bool needs_integer = page.photometric == PHOTOMETRIC_PALETTE || page.photometric == PHOTOMETRIC_SEPARATED;
-  if (!page.type.is_supported() || (needs_integer && !integer) ||
-      (page.photometric == PHOTOMETRIC_YCBCR && (page.type != SampleType{} || page.samples != 3)) ||
-      (page.photometric == PHOTOMETRIC_PALETTE && page.alpha != Page::kNone && page.type.bits != 8))
+  const bool is_unusual_ycbcr =
+      page.photometric == PHOTOMETRIC_YCBCR && (page.type != SampleType{} || page.samples != 3);
+  const bool is_unusual_palette =
+      page.photometric == PHOTOMETRIC_PALETTE && page.alpha != Page::kNone && page.type.bits != 8;
+  if (!page.type.is_supported() || (needs_integer && !integer) || is_unusual_ycbcr || is_unusual_palette)
     job.unsupported("an unusual sample format");
 }
 
@@ -305,6 +311,7 @@ std::vector<uint8_t> read_ycbcr(TiffFile& file, const Page& page, const DecodeJo
   return pixels;
 }
 
+/// Returns the RGB or RGBA pixels of a page with a palette, whose 16-bit colors are reduced to 8 bits.
 std::vector<uint8_t> read_indexed(TiffFile& file, const Page& page, const DecodeJob& job) {
   uint16_t* palette[3];
   if (!TIFFGetField(file.get(), TIFFTAG_COLORMAP, &palette[0], &palette[1], &palette[2])) job.corrupt("no color map");
@@ -332,23 +339,25 @@ std::vector<uint8_t> read_pixels(TiffFile& file, const Page& page, const DecodeJ
   return pixels;
 }
 
-/// Returns the values of a gray, RGB or CMYK page with more than 8 bits or a sign.
+/// Returns a frame of floats for a gray, RGB or CMYK page with more than 8 bits or a sign. Undoes premultiplied alpha,
+/// scales alpha to [0, 255], and converts CMYK to RGB.
 Frame read_values(TiffFile& file, const Page& page, const DecodeJob& job) {
   Frame frame{.values = read_samples<float>(file, page, job),
               .range = page.type.range(),
               .inverted = page.photometric == PHOTOMETRIC_MINISWHITE};
   std::vector<float>& values = frame.values;
-  const float full = page.type.kind == SampleType::kFloat ? 1 : static_cast<float>(frame.range.high);
+  const float full_scale = page.type.kind == SampleType::kFloat ? 1 : static_cast<float>(frame.range.high);
   if (page.has_alpha())
     for (size_t i = 0; i < values.size(); i += page.used_samples()) {
-      const float alpha = values[i + page.colors] > 0 ? std::min(values[i + page.colors] / full, 1.f) : 0;
+      const float alpha = values[i + page.colors] > 0 ? std::min(values[i + page.colors] / full_scale, 1.f) : 0;
       if (page.alpha == Page::kPremultiplied && alpha > 0)
         for (int64_t c = 0; c < page.colors; ++c) values[i + c] /= alpha;
       values[i + page.colors] = 255 * alpha;
     }
   if (page.photometric == PHOTOMETRIC_SEPARATED) {
     for (size_t i = 0; i < values.size() / 4; ++i)
-      for (size_t c = 0; c < 3; ++c) values[3 * i + c] = (full - values[4 * i + c]) * (1 - values[4 * i + 3] / full);
+      for (size_t c = 0; c < 3; ++c)
+        values[3 * i + c] = (full_scale - values[4 * i + c]) * (1 - values[4 * i + 3] / full_scale);
     values.resize(values.size() / 4 * 3);
   }
   return frame;
@@ -361,16 +370,20 @@ Frame read_frame(TiffFile& file, const Page& page, const DecodeJob& job) {
   return {.pixels = read_pixels(file, page, job)};
 }
 
+/// Implements ImageCodec::decode for TIFF. A first pass describes all pages, and a second decodes those that are
+/// frames.
 void decode(DecodeJob& job) {
   std::vector<Page> pages;
   std::string note;
-  int64_t stacked = 1;
+  int64_t stacked = 1;  // consecutive pages that ImageJ declares to be the channels of one image
   {
     TiffFile file(job);
     if (file.tag<const uint8_t*>(TIFFTAG_DNGVERSION)) job.unsupported("raw sensor data (DNG)");
     const std::string_view description = file.tag<const char*>(TIFFTAG_IMAGEDESCRIPTION, "");
-    if (TIFFLastDirectory(file.get()) && description.starts_with("ImageJ=") &&
-        description.find("\nimages=") != description.npos && description.find("\nimages=1\n") == description.npos)
+    const bool declares_imagej_stack = description.starts_with("ImageJ=") &&
+                                       description.find("\nimages=") != description.npos &&
+                                       description.find("\nimages=1\n") == description.npos;
+    if (TIFFLastDirectory(file.get()) && declares_imagej_stack)
       note = "only the first image of an ImageJ stack without TIFF pages is read";
     constexpr std::string_view kChannels = "\nchannels=";
     if (const size_t at = description.find(kChannels); description.starts_with("ImageJ=") && at != description.npos)
@@ -442,7 +455,7 @@ struct TiffOutput {
   }
 };
 
-/// Encodes one uncompressed page for each frame.
+/// Returns the bytes of a TIFF file with one uncompressed page for each frame. Uses BigTIFF from 2 GiB on.
 std::string encode(const Raster& raster) {
   TiffOutput output;
   const std::unique_ptr<TIFF, decltype(&TIFFClose)> file(
@@ -455,6 +468,9 @@ std::string encode(const Raster& raster) {
   const std::vector<uint16_t> extra(raster.channels - (raster.is_color ? 3 : 1),
                                     raster.is_color ? EXTRASAMPLE_UNASSALPHA : EXTRASAMPLE_UNSPECIFIED);
   const int64_t page_bytes = raster.height * raster.row_bytes();
+  int sample_format = SAMPLEFORMAT_UINT;
+  if (raster.type.kind == SampleType::kFloat) sample_format = SAMPLEFORMAT_IEEEFP;
+  if (raster.type.kind == SampleType::kSigned) sample_format = SAMPLEFORMAT_INT;
   bool success = file != nullptr;
   for (int64_t frame = 0; success && frame < raster.frames; ++frame) {
     std::string page = raster.samples.substr(frame * page_bytes, page_bytes);
@@ -462,10 +478,7 @@ std::string encode(const Raster& raster) {
               set(TIFFTAG_IMAGEWIDTH, static_cast<uint32_t>(raster.width)) &&
               set(TIFFTAG_ROWSPERSTRIP, static_cast<uint32_t>(raster.height)) &&
               set(TIFFTAG_SAMPLESPERPIXEL, static_cast<int>(raster.channels)) &&
-              set(TIFFTAG_BITSPERSAMPLE, raster.type.bits) &&
-              set(TIFFTAG_SAMPLEFORMAT, raster.type.kind == SampleType::kFloat    ? SAMPLEFORMAT_IEEEFP
-                                        : raster.type.kind == SampleType::kSigned ? SAMPLEFORMAT_INT
-                                                                                  : SAMPLEFORMAT_UINT) &&
+              set(TIFFTAG_BITSPERSAMPLE, raster.type.bits) && set(TIFFTAG_SAMPLEFORMAT, sample_format) &&
               set(TIFFTAG_PHOTOMETRIC, raster.is_color ? PHOTOMETRIC_RGB : PHOTOMETRIC_MINISBLACK) &&
               set(TIFFTAG_PLANARCONFIG, PLANARCONFIG_CONTIG) && set(TIFFTAG_SOFTWARE, kGeneratedSignature) &&
               (extra.empty() || set(TIFFTAG_EXTRASAMPLES, static_cast<int>(extra.size()), extra.data())) &&

@@ -24,6 +24,7 @@ std::string_view find_chunk(const WebPDemuxer* demuxer, const char* name) {
   return contents;
 }
 
+/// Implements ImageCodec::decode for WebP. A still image is decoded as an animation with one frame.
 void decode(DecodeJob& job) {
   const WebPData data{reinterpret_cast<const uint8_t*>(job.file().data()), job.file().size()};
   const std::unique_ptr<WebPDemuxer, decltype(&WebPDemuxDelete)> demuxer(WebPDemux(&data), WebPDemuxDelete);
@@ -48,7 +49,7 @@ void decode(DecodeJob& job) {
   }
 }
 
-/// Encodes a lossless animation that loops.
+/// Returns the bytes of a lossless, looping WebP animation of the frames of `raster`, marked with kGeneratedSignature.
 std::string encode(const Raster& raster) {
   constexpr int kMillisecondsPerFrame = 50;
   const auto height = static_cast<int>(raster.height), width = static_cast<int>(raster.width);
@@ -64,6 +65,7 @@ std::string encode(const Raster& raster) {
   int timestamp = 0;
   for (int64_t frame = 0; success && frame < raster.frames; ++frame, timestamp += kMillisecondsPerFrame) {
     for (uint32_t& pixel : argb) {
+      // Pack the pixel as 0xAARRGGBB. Gray is repeated for all three colors.
       pixel = raster.channels == 4 ? from[3] : 255;
       for (int c = 0; c < 3; ++c) pixel = pixel << 8 | from[raster.channels > 1 ? c : 0];
       from += raster.channels;
