@@ -27,6 +27,7 @@ class AllReduce final : public Algorithm {
   int64_t num_generators() const override { return 1; }  // all replicas are identical
 
  private:
+  /// Takes one optimizer step on `loss`, with the gradients averaged over all workers.
   void step(const Model& model, const Value& loss) {
     model.backward(loss);
     world.all_reduce(model);

@@ -40,26 +40,29 @@ class Cyclic final : public Algorithm {
   Model eval_generators() const override { return server_G; }
 
  private:
-  /// Takes step `l` of a turn, with the worker's own optimizer state. Both networks learn from the same generated
-  /// batch, with the labels of the real one, and with the same augmentation.
+  /// Takes step `l` of a worker's turn, with that worker's own optimizer state. Both networks learn from the same
+  /// generated batch, which has the labels of the real batch, and with the same augmentation.
   void train(int64_t l) {
     const Samples real = gan.next_batch();
     const Samples fake = gan.with_features(D, gan.generate(G, {.labels = real.labels, .conditions = real.conditions}));
-    const LossOptions both{.step = (world.iteration() - 1) * gan.local_steps + l + 1, .keys = world.worker_keys()};
-    D.step(gan.discriminator_loss(D, real, fake, both));
-    G.step(gan.generator_loss(D, real, fake, both));
+    const LossOptions loss_options{.step = (world.iteration() - 1) * gan.local_steps + l + 1,
+                                   .keys = world.worker_keys()};
+    D.step(gan.discriminator_loss(D, real, fake, loss_options));
+    G.step(gan.generator_loss(D, real, fake, loss_options));
   }
 
-  /// Returns whose turn it is. Workers get turns in proportion to their samples, evenly spread by the golden ratio.
+  /// Returns the worker that trains in this iteration. Workers get turns in proportion to their samples; multiples of
+  /// the golden ratio spread these turns evenly over time.
   int64_t next_worker() {
     trace().mark_change_at(world.iteration() + 1);
-    std::vector<double> ends = gan.sample_counts(workers().alive());
-    std::partial_sum(ends.begin(), ends.end(), ends.begin());
-    const double position = std::fmod(static_cast<double>(world.iteration()) * std::numbers::phi, 1) * ends.back();
-    return workers().alive()[std::ranges::lower_bound(ends, position) - ends.begin()];
+    std::vector<double> cumulative_counts = gan.sample_counts(workers().alive());
+    std::partial_sum(cumulative_counts.begin(), cumulative_counts.end(), cumulative_counts.begin());
+    const double position =
+        std::fmod(static_cast<double>(world.iteration()) * std::numbers::phi, 1) * cumulative_counts.back();
+    return workers().alive()[std::ranges::lower_bound(cumulative_counts, position) - cumulative_counts.begin()];
   }
 
-  /// Repeats the images of rare classes, and declares the resulting frequencies.
+  /// Repeats the images of rare classes in the shards, and tells the generator the resulting class frequencies.
   void oversample() {
     const std::vector<std::vector<int64_t>>& counts = context().shards().class_counts();
     const std::vector<int64_t> repeats = repeat_factors(counts);

@@ -16,11 +16,11 @@ class F2u final : public Algorithm {
            "f2u compares logits across discriminators, but with gan.loss = \"{}\" each has an arbitrary offset; choose "
            "another loss",
            context.config().gan.loss);
-    gan.objective.pointwise_loss("f2u");
+    gan.objective.pointwise_loss("f2u");  // Throws for other unsupported objectives.
   }
 
   void iterate() override {
-    // For each sample x, use only the F_n of n = argmax_n D_n(x).
+    // For each sample x, use only the feedback F_n of the worker n = argmax_n D_n(x). The logits are [1, b, 1, N].
     const auto most_forgiving = [](const Value& logits) {
       const auto [b, W, N] = logits.shape();
       return logits.view(b, {.channels = N}).argmax().one_hot().view(1, logits.shape());

@@ -33,7 +33,8 @@ class Lipizzaner final : public Algorithm {
     const Term::Loss loss = options_.mustangs ? draw_mustangs_loss(world, fitness_) : Term::Loss();
     U_.gather();
     V_.gather();
-    const BatchedModel &U = U_.members().batched(), &V = V_.members().batched();
+    const BatchedModel& U = U_.members().batched();
+    const BatchedModel& V = V_.members().batched();
 
     // Step 2: evaluate every generator against every discriminator of each neighborhood.
     const FitnessEvaluator::Fitness members = fitness_.evaluate_neighborhoods(U, V);
@@ -68,7 +69,8 @@ class Lipizzaner final : public Algorithm {
  private:
   /// Takes step `t` of every u against a copy of its cell's v; the copy protects v's batch norm statistics.
   void train_generators(int64_t t, const Term::Loss& loss) {
-    const Model &u = U_.prepare_step(), &v = fitness_.opponent_discriminators();
+    const Model& u = U_.prepare_step();
+    const Model& v = fitness_.opponent_discriminators();
     v.copy_from(V_.selected());
     const Samples fake = gan.generate(u, {.keys = fitness_.generator_keys()});
     u.step(gan.generator_loss(v, {}, fake, {.keys = fitness_.discriminator_keys(), .loss = loss}));
@@ -78,7 +80,8 @@ class Lipizzaner final : public Algorithm {
 
   /// Takes step `l` of every v on its cell's data and on samples from a copy of u.
   void train_discriminators(int64_t l) {
-    const Model &v = V_.prepare_step(), &u = fitness_.opponent_generators();
+    const Model& v = V_.prepare_step();
+    const Model& u = fitness_.opponent_generators();
     u.copy_from(U_.selected());
     const Samples fake = gan.generate(u, {.keys = fitness_.generator_keys()});
     const int64_t steps_per_epoch = (batches_ + options_.skip) / (options_.skip + 1);
@@ -91,10 +94,10 @@ class Lipizzaner final : public Algorithm {
   /// Records that the cells receive their neighbors' u and v, with optimizer state and learning rates.
   void record_exchange() {
     constexpr int64_t kControlBytes = 4 * 4;
-    const Neighbors all = options_.neighborhoods(workers().alive());
-    world.accounting().record_neighbor_exchange(U_.members().batched(), all, MessageKind::kGenerators);
-    world.accounting().record_neighbor_exchange(V_.members().batched(), all, MessageKind::kDiscriminators);
-    world.accounting().record_neighbor_exchange(all, kControlBytes, MessageKind::kControl);
+    const Neighbors neighborhoods = options_.neighborhoods(workers().alive());
+    world.accounting().record_neighbor_exchange(U_.members().batched(), neighborhoods, MessageKind::kGenerators);
+    world.accounting().record_neighbor_exchange(V_.members().batched(), neighborhoods, MessageKind::kDiscriminators);
+    world.accounting().record_neighbor_exchange(neighborhoods, kControlBytes, MessageKind::kControl);
   }
 
   Gan gan;

@@ -63,9 +63,12 @@ class MdGan final : public Algorithm {
 
  private:
   /// Generates k batches, and returns X_n^(d) = X^((n + 1) mod k) and X_n^(g) = X^(n mod k) on each worker n, with
-  /// workers numbered from 1 and batches from 0. A batch that was made for a worker's classes or conditions is both.
+  /// workers numbered from 1 and batches from 0. X^(d) trains the discriminator, and X^(g) yields the feedback. If each
+  /// batch is made for one worker's classes or conditions, that worker uses it for both.
   std::pair<Samples, Samples> scatter_batches() {
-    const int64_t N = std::ssize(workers().owners()), k = std::min(kappa, N), b = gan.batch;
+    const int64_t N = std::ssize(workers().owners());  // workers that hold a discriminator
+    const int64_t k = std::min(kappa, N);
+    const int64_t b = gan.batch;
     const Value conditions = gan.generator.condition() ? last_real_batch().conditions : Value();
     GenerateOptions generation{.groups = conditions.defined() ? k : kappa};
     generation.batch = generation.groups * b;
@@ -75,22 +78,22 @@ class MdGan final : public Algorithm {
       generation.groups = 1;
     }
     const Samples X = gan.generate(G, generation);
-    const auto first_batches = [&](const Value& x) {  // There are too many after workers have failed.
+    const auto first_batches = [&](const Value& x) {  // Drops the surplus batches after workers have failed.
       return x.defined() && x.batch() > k * b ? x.narrow(Dim::kBatch, 0, k * b) : x;
     };
 
-    const bool is_own = class_aware || conditions.defined();
+    const bool has_batch_per_worker = class_aware || conditions.defined();
     std::vector<Samples> received =
         world.scatter({first_batches(X.images), first_batches(X.labels)},
                       {.batches = k,
-                       .shifts = is_own ? std::vector<int64_t>{0} : std::vector<int64_t>{1, 0},
+                       .shifts = has_batch_per_worker ? std::vector<int64_t>{0} : std::vector<int64_t>{1, 0},
                        .compression = {options.compression},
                        .backward = {options.feedback.compression, aggregation.over(N / k),
                                     class_aware ? class_aware->feedback_weights() : std::vector<double>{}}});
     Samples& X_g = received.back();
     X_g.images = byzantine.attack(world, X_g.images);
     X_g.conditions = conditions;
-    if (is_own) X_g = gan.with_features(D, X_g);
+    if (has_batch_per_worker) X_g = gan.with_features(D, X_g);
     return {received.front(), X_g};
   }
 
@@ -123,7 +126,7 @@ class MdGan final : public Algorithm {
   Gan gan{context()};
   Swaps swaps{context(), options.discriminators};
   const ByzantineWorkers byzantine{context().settings(), gan.workers, gan.seed};
-  // Without it, the paper's round-robin scatter applies.
+  // Null for the paper's round-robin scatter.
   const std::unique_ptr<ClassAwareScatter> class_aware =
       options.scatter.class_aware ? std::make_unique<ClassAwareScatter>(context()) : nullptr;
   const int64_t kappa = class_aware || gan.generator.condition()
@@ -176,7 +179,8 @@ class DataParallelMdGan final : public Algorithm {
   int64_t num_generators() const override { return 1; }  // all replicas are identical
 
  private:
-  /// Returns each worker's ClassAwareScatter::feedback_weights(), divided by their mean.
+  /// Returns each worker's loss weight: its ClassAwareScatter::feedback_weights(), divided by the mean over the
+  /// workers.
   Value relative_shard_size() {
     const std::vector<double> weights = class_aware->feedback_weights();
     const double mean = std::accumulate(weights.begin(), weights.end(), 0.0) / static_cast<double>(weights.size());

@@ -82,6 +82,7 @@ class MdGanAsync final : public Algorithm {
     }
   }
 
+  /// Takes L discriminator steps on X^(d), and stores the worker's feedback F_n on X^(g).
   void train_worker(const Samples& X_d, const Samples& X_g) {
     Samples real;
     for (int64_t l = 0; l < gan.local_steps; ++l) {

@@ -27,6 +27,7 @@ class UaGan final : public Algorithm {
   void iterate() override {
     const Value log_pi = log_fractions();
     const Samples X = gan.generate(G);
+    // The workers' feedback is the gradient of -logit, which is the generator's Wasserstein loss.
     const auto minus_logit =
         std::bind_front(&AdversarialLoss::generator, AdversarialLoss{ops::GanLossKind::kWasserstein});
     G.step(feedback.generator_loss(
@@ -57,14 +58,16 @@ class UaGan final : public Algorithm {
   ///
   /// G minimizes -log D_ua, where D_ua = O / (1 + O), O = sum over n of pi_n odds_n, and odds_n = exp(logit_n). F_n is
   /// the gradient of -logit_n, so by the chain rule its weight is (1 - D_ua) pi_n odds_n / O. The same weight also
-  /// multiplies the gradients of a class loss and of further heads.
+  /// multiplies the gradients of a class loss and of feature discriminators.
   Value weights(const Value& logits, Value log_pi, const Value& labels) const {
     const auto [H, classes, N] = log_pi.shape();
     if (classes > 1) log_pi = (labels.one_hot().view(1, {gan.batch, classes, 1}) * log_pi).sum({Dim::kWidth});
     const Value terms = logits + log_pi;  // log(pi_n odds_n)
+    // 1 - D_ua = 1 / (1 + O) is the last entry of the softmax over the N terms and log(1).
     const Value log_one = full_like(terms.narrow(Dim::kChannels, 0, 1), 0);
     const Value one_minus_D = cat({terms, log_one}, Dim::kChannels).softmax().narrow(Dim::kChannels, N, 1);
-    return one_minus_D * terms.softmax() * (log_pi > kLogZero / 2);  // No remaining worker may have the class.
+    // The last factor gives the weight 0 to workers without the class, even if no alive worker has it.
+    return one_minus_D * terms.softmax() * (log_pi > kLogZero / 2);
   }
 
   Gan gan{context()};

@@ -21,13 +21,13 @@
 
 namespace agon {
 
-/// Explains Memorization::is_blind.
+/// Explains to the user why copies cannot be detected when Memorization::is_blind is set, and what to do.
 constexpr const char* kNearCopiesNote =
     "Many real images are themselves near copies of training images, as video frames and augmented copies are. Train "
     "on "
     "one image of each such set, and hold out whole sets.";
 
-/// Is the smallest number of samples that an audit draws by default.
+/// Sets a lower limit on the number of samples that an audit generates by default.
 constexpr int64_t kMinAuditSamples = 2'000;
 
 /// Holds the real images of an audit.
@@ -36,8 +36,8 @@ struct AuditData {
   std::optional<Dataset> test;            ///< images that it has not seen
   Partition workers;                      ///< each worker's indices into `train`; no shards if unknown
   std::vector<std::string> worker_names;  ///< [workers], or empty
-  /// Says why `train` and `test` may not be the members and the non-members; empty if they are. If it is set, both are
-  /// searched for copies, and membership inference is not measured.
+  /// Explains why it is uncertain that the generator saw `train` and did not see `test`; empty if that is certain. If
+  /// it is set, both splits are searched for copies, and membership inference is not measured.
   std::string unknown = {};
   /// Says why samples may copy images that the audit does not have; empty if they cannot. Rules out Verdict::kPass.
   std::string incomplete = {};
@@ -50,15 +50,15 @@ struct AuditData {
 struct AuditRun {
   /// Holds one trained discriminator.
   struct Discriminator {
-    int64_t worker = 0;  ///< its owner; negative for the server
-    std::string name;    ///< of the owner, for display
+    int64_t worker = 0;  ///< the worker that holds the discriminator; negative for the server
+    std::string name;    ///< that participant's name, for display
     std::vector<float> weights;
     std::vector<float> state;
   };
 
   Generator* generator = nullptr;             ///< for its teacher; set by audit_generator()
-  std::vector<Discriminator> discriminators;  ///< those to attack
-  std::string note;                           ///< why there are none, or not all
+  std::vector<Discriminator> discriminators;  ///< the targets of membership inference
+  std::string note;                           ///< explains why some or all discriminators are missing
   bool own_shards = false;                 ///< a worker's discriminator has seen only its shard of AuditData::workers
   std::shared_ptr<const Network> network;  ///< of the discriminators
   int64_t batch = 1;                       ///< batch size in training
@@ -88,8 +88,8 @@ struct Audit {
 
   /// Holds the attack on one discriminator.
   struct DiscriminatorAttack {
-    std::string name;        ///< of its owner
-    bool own_shard = false;  ///< the members are its owner's shard, and not all training images
+    std::string name;        ///< the worker or server that holds the discriminator
+    bool own_shard = false;  ///< only that worker's shard counts as members, not all training images
     MembershipAttack attack;
   };
 
@@ -109,10 +109,10 @@ struct Audit {
   std::string extractor;  ///< AuditOptions::extractor
 
   std::optional<Utility> utility;       ///< empty without labeled real images to train and test on
-  std::string utility_note;             ///< why there is no Utility::synthetic and what to do; empty if there is
+  std::string utility_note;             ///< explains why no classifier was trained on samples; otherwise empty
   std::vector<Class> classes;           ///< empty without `utility`
   int64_t test_images = 0;              ///< number of real images that the classifiers were tested on
-  std::optional<Benefit> segmentation;  ///< in Dice; empty unless the samples and the held-out images have masks
+  std::optional<Benefit> segmentation;  ///< Dice scores; empty unless the samples and held-out images have masks
   std::optional<Scores> scores;         ///< in the features of AuditOptions::extractor; empty without one
   Memorization memorization;            ///< its matches refer to `samples` and `searched`
 
@@ -124,13 +124,14 @@ struct Audit {
 
   std::vector<std::string> notes;  ///< caveats for the reader, as sentences without names or paths
 
-  /// Adds a reason, and lowers the verdict to it.
+  /// Inserts a reason into `reasons`, and sets `verdict` to the worst level among them.
   void add_reason(Verdict level, std::string text);
   /// Returns the object that `agon audit --json` prints. It contains no images.
   nlohmann::json to_json() const;
 };
 
-/// Throws Error(kUsage) unless samples of this shape, which may be `points`, can be audited against `train`.
+/// Throws Error(kUsage) unless `train` holds images and the samples are images of the same shape. `sample` is the shape
+/// of one sample, and `points` is true if the samples are 2D points or vectors.
 void check_auditable(const Dataset& train, const Shape& sample, bool points);
 
 /// Returns `count` labels for a generator, in the class proportions of `train` and with a few of each class.

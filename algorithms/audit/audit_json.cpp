@@ -14,6 +14,8 @@ void put_proportion(nlohmann::json& json, const std::string& key, const std::opt
   json[key + "_interval"] = proportion ? interval_json(*proportion) : nlohmann::json();
 }
 
+/// Returns the "utility" object: the accuracies after training on real images and on samples, overall, for each class,
+/// and for each worker that trains alone.
 nlohmann::json utility_json(const Audit& audit) {
   nlohmann::json json = {{"synthetic", nullptr}, {"real", nullptr}};
   if (!audit.utility_note.empty()) json["note"] = audit.utility_note;
@@ -32,9 +34,11 @@ nlohmann::json utility_json(const Audit& audit) {
     put_accuracy(json["probe"], "synthetic", utility.probe->synthetic);
   }
   for (size_t c = 0; c < audit.classes.size(); ++c) {
-    const Audit::Class& one = audit.classes[c];
-    nlohmann::json row = {
-        {"name", one.name}, {"train_images", one.train}, {"test_images", one.test}, {"samples", one.samples}};
+    const Audit::Class& counts = audit.classes[c];
+    nlohmann::json row = {{"name", counts.name},
+                          {"train_images", counts.train},
+                          {"test_images", counts.test},
+                          {"samples", counts.samples}};
     put_proportion(row, "real", utility.real.by_class[c]);
     put_proportion(row, "synthetic", utility.synthetic ? utility.synthetic->by_class[c] : std::nullopt);
     json["classes"].push_back(std::move(row));
@@ -51,6 +55,7 @@ nlohmann::json utility_json(const Audit& audit) {
   return json;
 }
 
+/// Returns what each site gains from the samples in one task (classification or segmentation); null if not measured.
 nlohmann::json benefit_json(const Audit& audit, const std::optional<Benefit>& benefit) {
   if (!benefit) return nullptr;
   nlohmann::json json = {{"test_patients", benefit->samples.sums.size()},
@@ -74,6 +79,7 @@ nlohmann::json benefit_json(const Audit& audit, const std::optional<Benefit>& be
   return json;
 }
 
+/// Returns the "memorization" object: the verdict and the counts of the search for copies.
 nlohmann::json memorization_json(const Audit& audit) {
   const Memorization& memorization = audit.memorization;
   nlohmann::json json = {{"verdict", name(audit.memorization_verdict)},
@@ -104,31 +110,36 @@ nlohmann::json attack_json(const MembershipAttack& attack) {
   return json;
 }
 
+/// Returns the "membership" object, with a key for each attack that ran. "discriminator" holds the strongest attack on
+/// a discriminator, and lists all of them under "workers".
 nlohmann::json membership_json(const Audit& audit) {
-  nlohmann::json json = nlohmann::json::object(), each;
+  nlohmann::json json = nlohmann::json::object();
+  nlohmann::json discriminators;
   if (audit.sample_attack) json["nearest_neighbor"] = attack_json(*audit.sample_attack);
   if (audit.soft_label_attack) json["soft_labels"] = attack_json(*audit.soft_label_attack);
   if (audit.teacher_attack) json["teacher"] = attack_json(*audit.teacher_attack);
-  for (const Audit::DiscriminatorAttack& one : audit.discriminator_attacks) {
-    each.push_back(attack_json(one.attack));
-    each.back().update({{"name", one.name}, {"own_shard", one.own_shard}});
+  for (const Audit::DiscriminatorAttack& result : audit.discriminator_attacks) {
+    discriminators.push_back(attack_json(result.attack));
+    discriminators.back().update({{"name", result.name}, {"own_shard", result.own_shard}});
   }
-  if (each.empty()) return json;
-  json["discriminator"] = each.front();
-  json["discriminator"]["workers"] = each;
+  if (discriminators.empty()) return json;
+  json["discriminator"] = discriminators.front();
+  json["discriminator"]["workers"] = discriminators;
   return json;
 }
 
 }  // namespace
 
 nlohmann::json Audit::to_json() const {
-  nlohmann::json why = nlohmann::json::array(), not_measured = nlohmann::json::array();
-  for (const Reason& reason : reasons) why.push_back({{"verdict", name(reason.verdict)}, {"text", reason.text}});
+  nlohmann::json reason_list = nlohmann::json::array();
+  for (const Reason& reason : reasons)
+    reason_list.push_back({{"verdict", name(reason.verdict)}, {"text", reason.text}});
+  nlohmann::json not_measured = nlohmann::json::array();
   if (!utility || !utility->synthetic) not_measured.push_back("utility");
   if (!memorization.is_measured()) not_measured.push_back("memorization");
   if (!sample_attack) not_measured.push_back("membership");
   return {{"verdict", name(verdict)},
-          {"reasons", why},
+          {"reasons", reason_list},
           {"not_measured", not_measured},
           {"samples", samples.count()},
           {"train_images", data.train.count()},

@@ -11,17 +11,18 @@ namespace agon {
 struct Benefit {
   /// Describes one worker, or all real images together.
   struct Site {
-    int64_t worker = -1;  ///< -1: all
-    int64_t images = 0;
-    Proportion own;   ///< trained on its images
-    Proportion both;  ///< trained on batches that are half its images and half samples
-    Proportion gain;  ///< both - own
+    int64_t worker = -1;  ///< -1 stands for all real images together
+    int64_t images = 0;   ///< number of real training images at the site
+    Proportion own;       ///< score of a model that was trained on the site's images alone
+    Proportion both;      ///< score of a model whose batches were half the site's images and half samples
+    Proportion gain;      ///< both - own
 
-    /// Compares the scores of the two models.
+    /// Builds a Site from the test scores of a model trained on its images (`own`) and one trained with samples too.
     static Site of(int64_t worker, int64_t images, const PatientScores& own, const PatientScores& both) {
       return {worker, images, own.mean(), both.mean(), both.gain_over(own)};
     }
-    /// Returns "yes", "no", or "unclear" if the interval of the gain contains 0.
+    /// Returns whether adding samples helps: "yes", "no", or "unclear" if the confidence interval of the gain contains
+    /// 0.
     const char* pays() const { return gain.low > 0 ? "yes" : gain.high < 0 ? "no" : "unclear"; }
   };
 
@@ -37,14 +38,15 @@ struct Benefit {
   };
 
   Predictor student;                       ///< trained on the samples alone
-  PatientScores samples;                   ///< of `student`
-  std::vector<Site> sites;                 ///< all real images first
-  std::vector<CurvePoint> learning_curve;  ///< all real images first, and then ever fewer
-  std::optional<PatientScores> teacher;    ///< of the generator's teacher itself, if it has not seen the test images
+  PatientScores samples;                   ///< test scores of `student`
+  std::vector<Site> sites;                 ///< all real images together, and then single workers
+  std::vector<CurvePoint> learning_curve;  ///< in descending order of the number of real images
+  std::optional<PatientScores> teacher;    ///< test scores of the generator's teacher, if there are held-out images
 
   /// Returns true if the teacher is significantly better than a network that is trained on the samples.
   bool teacher_is_better() const { return teacher && teacher->gain_over(samples).low > 0; }
-  /// Interpolates the learning curve, linearly in the logarithm of the number of images.
+  /// Returns how many real images give the same score as the samples. Interpolates the learning curve linearly in the
+  /// logarithm of the number of images.
   Worth worth() const;
 };
 

@@ -15,10 +15,11 @@ namespace agon {
 
 /// Describes the training image that a query image resembles most, after alignment.
 struct Match {
-  int32_t index = 0;   ///< into the training set
-  float distance = 1;  ///< norm of what the query does not explain of it, relative to its own: 0 for a copy, at most 1
-  float ratio = 1;     ///< `distance` divided by the mean of those of the next four matches, in [0, 1]
-  bool exact = false;  ///< no pixel differs by more than one level, apart from mirroring and inversion
+  int32_t index = 0;  ///< into the training set
+  /// Measures the residual after alignment, relative to the training image's norm: 0 for a copy, and at most 1.
+  float distance = 1;
+  float ratio = 1;           ///< `distance` divided by the mean of those of the next four matches, in [0, 1]
+  bool exact = false;        ///< no pixel differs by more than one level, apart from mirroring and inversion
   bool in_features = false;  ///< found by FeatureSearch
 };
 
@@ -53,11 +54,12 @@ class CopySearch {
     std::vector<float> features;   ///< [members, features]
   };
 
-  /// Returns the best candidates for each of `planes` [queries, 32, 32].
+  /// Returns the most similar training images for each query. `planes` [queries, 32, 32] are the queries in gray.
   std::vector<Shortlist> shortlists(std::span<const uint8_t> planes) const;
   /// Aligns the candidates of `list` with `query` [C, H, W], whose `plane` is [32, 32], and returns the best.
   Match best_match(const uint8_t* query, const uint8_t* plane, Shortlist& list) const;
-  /// Returns the rows of `features` [rows, features] that have each cell among their `probes` nearest, [cells][...].
+  /// Assigns each row of `features` [rows, features] to its `probes` nearest cells. Returns the row indices of each
+  /// cell.
   std::vector<std::vector<int32_t>> assign(std::span<const float> features, size_t probes) const;
 
   std::shared_ptr<Device> device_;

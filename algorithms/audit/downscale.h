@@ -24,7 +24,7 @@ class Downscaler {
   void apply(const uint8_t* image, uint8_t* to, int64_t dy = 0, int64_t dx = 0) const;
   /// Returns `data` with all images shrunk. Copies nothing if they are small enough.
   Dataset apply(const Dataset& data) const;
-  /// Downscales masks.
+  /// Returns `annotations` with their masks, if any, resized to height() x width().
   Annotations apply(Annotations annotations) const;
 
  private:

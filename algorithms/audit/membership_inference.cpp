@@ -47,6 +47,7 @@ std::optional<MembershipCandidates> MembershipCandidates::draw(std::shared_ptr<D
     for (const int32_t i : group.indices) ++counts[label(group, i)];
     return counts;
   };
+  // Drops the images of `group` whose class `other` lacks, and then limits the group to kMaxImages.
   const auto keep_classes_of = [&](const Subset& other, Subset& group) {
     const auto counts = class_counts(other);
     std::erase_if(group.indices, [&](int32_t i) { return !counts.contains(label(group, i)); });
@@ -58,18 +59,19 @@ std::optional<MembershipCandidates> MembershipCandidates::draw(std::shared_ptr<D
   keep_classes_of(non_members, members);
   keep_classes_of(members, non_members);
   keep_classes_of(non_members, members);  // The limit may have removed a rare class.
-  const int64_t m = std::ssize(members.indices), n = std::ssize(non_members.indices);
-  if (std::min(m, n) < kMinImages) return std::nullopt;
+  const int64_t member_count = std::ssize(members.indices);
+  const int64_t non_member_count = std::ssize(non_members.indices);
+  if (std::min(member_count, non_member_count) < kMinImages) return std::nullopt;
 
   const Dataset& like = members.data;
   RawSplit both{.name = like.name(),
-                .count = m + n,
+                .count = member_count + non_member_count,
                 .channels = like.channels(),
                 .height = like.height(),
                 .width = like.width(),
                 .image = [&](int64_t i, uint8_t* to) {
-                  std::copy_n(i < m ? image_at(members.data, members.indices[i])
-                                    : image_at(non_members.data, non_members.indices[i - m]),
+                  std::copy_n(i < member_count ? image_at(members.data, members.indices[i])
+                                               : image_at(non_members.data, non_members.indices[i - member_count]),
                               like.values_per_item(), to);
                 }};
   for (const Subset* group : {&members, &non_members})
@@ -80,9 +82,12 @@ std::optional<MembershipCandidates> MembershipCandidates::draw(std::shared_ptr<D
   result.images_ = in_memory(both);
   result.downscaled_ = Downscaler(like, max_side).apply(result.images_);
   result.groups_ = {members, non_members};
-  result.members_ = m;
-  const auto wanted = class_counts(members), found = class_counts(non_members);
-  for (int64_t i = m; i < m + n; ++i) result.weights_.push_back(wanted.at(both.labels[i]) / found.at(both.labels[i]));
+  result.members_ = member_count;
+  // Weight the non-members so that they have the class proportions of the members.
+  const auto members_by_class = class_counts(members);
+  const auto non_members_by_class = class_counts(non_members);
+  for (int64_t i = member_count; i < member_count + non_member_count; ++i)
+    result.weights_.push_back(members_by_class.at(both.labels[i]) / non_members_by_class.at(both.labels[i]));
   result.calibrate();
   return result;
 }
@@ -92,7 +97,7 @@ void MembershipCandidates::calibrate() {
   const std::vector<float> to_non_members = distances_to_group(device_, downscaled_, members_, std::ssize(weights_));
   std::vector<float> blind_scores;
   for (int64_t i = 0; i < images_.count(); ++i) {
-    // Under a shift, either group alone as the reference would bias the attack, in opposite directions.
+    // Take the geometric mean: if the two groups differ in distribution, either distance alone would bias the attack.
     reference_.push_back(std::sqrt(to_members[i] * to_non_members[i]));
     blind_scores.push_back(to_non_members[i] / to_members[i]);
   }
@@ -124,15 +129,17 @@ MembershipAttack MembershipCandidates::attack_discriminator(BatchedModel& discri
                                                             int64_t comparisons) const {
   const int64_t count = images_.count(), size = images_.values_per_item();
   // Some layers couple the images of a batch, so the batches must not depend on membership.
-  std::vector<int32_t> order = index_range(0, count), y(batch);
+  std::vector<int32_t> order = index_range(0, count);
+  std::vector<int32_t> y(batch);
   HostRandom(0, RandomStream::kSamples).shuffle(order);
   TensorBuffer input(device_, 1, batch, {images_.height(), images_.width(), images_.channels()});
   LabelBuffer input_labels(device_, 1, batch);
   std::vector<float> x(batch * size), scores(count);
   for (int64_t first = 0; first < count; first += batch) {
     for (int64_t i = 0; i < batch; ++i) {
-      write_network_input(images_, order[(first + i) % count], &x[i * size]);
-      if (!labels.empty()) y[i] = labels[images_.labels()[order[(first + i) % count]]];
+      const int32_t image = order[(first + i) % count];  // The last batch wraps around, so that it is full.
+      write_network_input(images_, image, &x[i * size]);
+      if (!labels.empty()) y[i] = labels[images_.labels()[image]];
     }
     input.set(x);
     input_labels.set(y);
@@ -148,24 +155,25 @@ MembershipAttack MembershipCandidates::attack_discriminator(BatchedModel& discri
 }
 
 std::optional<MembershipAttack> MembershipCandidates::attack_networks(const std::vector<Predictor>& networks) const {
-  std::vector<std::vector<float>> all;
-  for (const Predictor& one : networks) {
+  std::vector<std::vector<float>> scores_by_attack;
+  for (const Predictor& predictor : networks) {
     std::vector<float> by_class, by_mask;
     for (const auto& [data, indices] : groups_) {
-      const Predictions found = one.predict(copy_images(data, indices, data.labels()));
+      const Predictions found = predictor.predict(copy_images(data, indices, data.labels()));
       std::ranges::copy(found.class_fit, std::back_inserter(by_class));
       std::ranges::copy(found.mask_fit, std::back_inserter(by_mask));
     }
-    if (one.network->task().classes > 0) all.push_back(by_class);
-    if (one.network->task().mask_channels > 0) all.push_back(by_mask);
+    if (predictor.network->task().classes > 0) scores_by_attack.push_back(by_class);
+    if (predictor.network->task().mask_channels > 0) scores_by_attack.push_back(by_mask);
   }
   std::vector<MembershipAttack> attacks;
-  for (const std::vector<float>& scores : all) {
+  for (const std::vector<float>& scores : scores_by_attack) {
     if (std::ssize(scores) != images_.count()) return std::nullopt;
-    attacks.push_back(evaluate(scores, std::ssize(all)));
+    attacks.push_back(evaluate(scores, std::ssize(scores_by_attack)));
   }
-  return std::ranges::max(attacks, {}, [](const MembershipAttack& one) {
-    return std::tuple(one.flagged(), one.inconclusive(), one.roc.auc.value);
+  // A flagged attack outranks an inconclusive one, and the AUC breaks ties.
+  return std::ranges::max(attacks, {}, [](const MembershipAttack& attack) {
+    return std::tuple(attack.flagged(), attack.inconclusive(), attack.roc.auc.value);
   });
 }
 

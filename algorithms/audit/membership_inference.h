@@ -19,8 +19,9 @@ constexpr double kStrongAttackAuc = 0.65;
 
 /// Holds the result of one attack.
 struct MembershipAttack {
-  Roc roc;                  ///< members are the positives; the intervals are widened by what `blind` gains over chance
-  Roc blind;                ///< of an attack that sees no model, which measures the distribution shift
+  /// Holds the attack's ROC, with members as the positives. Its intervals are widened by `blind`'s gain over chance.
+  Roc roc;
+  Roc blind;  ///< ROC of an attack that sees no model, and so measures only how the two groups of images differ
   int64_t members = 0;      ///< number of members tested
   int64_t non_members = 0;  ///< number of non-members tested
 
@@ -37,8 +38,8 @@ struct MembershipAttack {
 /// et al. 2024), which compares an image's distances to the other members and to the other non-members.
 class MembershipCandidates {
  public:
-  static constexpr int64_t kMinImages = 10;    ///< in each group
-  static constexpr int64_t kMaxImages = 2000;  ///< in each group
+  static constexpr int64_t kMinImages = 10;    ///< fewest members, and fewest non-members, that an attack needs
+  static constexpr int64_t kMaxImages = 2000;  ///< most members, and most non-members, that are tested
 
   /// Refers to some images of a dataset.
   struct Subset {
@@ -70,7 +71,7 @@ class MembershipCandidates {
 
  private:
   MembershipCandidates() = default;
-  /// Sets reference_ and blind_.
+  /// Measures each image's distances to the members and the non-members, and sets reference_ and blind_ from them.
   void calibrate();
   /// Returns the ROC of `scores` [members + non-members].
   Roc roc_of(std::span<const float> scores, int64_t comparisons) const;

@@ -12,8 +12,11 @@
 namespace agon {
 namespace {
 
-constexpr int64_t kCalibrationImages = 2000, kMinCalibrationImages = 40, kMaxLeftOut = 10000;
-constexpr double kFalsePositiveRate = 0.01, kFeatureFalsePositiveRate = 0.0025;
+constexpr int64_t kCalibrationImages = 2000;   // real images whose matches set the threshold for copies
+constexpr int64_t kMinCalibrationImages = 40;  // fewest held-out images that can set it alone
+constexpr int64_t kMaxLeftOut = 10000;       // most training images that are compared with the rest of the training set
+constexpr double kFalsePositiveRate = 0.01;  // fraction of new real images that CopySearch counts as copies
+constexpr double kFeatureFalsePositiveRate = 0.0025;  // the same for FeatureSearch
 
 /// Returns at most `max` evenly spaced elements of `indices`.
 std::vector<int32_t> evenly_spaced(const std::vector<int32_t>& indices, int64_t max) {
@@ -27,14 +30,14 @@ int64_t count_below(const std::vector<Match>& matches, double ratio) {
   return std::ranges::count_if(matches, [&](const Match& match) { return match.ratio < ratio; });
 }
 
-/// Returns true if at least two of `matches`, and over one in `n`, are near copies. The ratio misses those that have
-/// many equally near originals, as the frames of a video do.
-bool has_near_copies(const std::vector<Match>& matches, int64_t n) {
+/// Returns true if at least two of `matches`, and more than 1 / `one_in` of them, are near copies. A small distance
+/// counts too, because Match::ratio misses copies that have many equally near originals, as video frames do.
+bool has_near_copies(const std::vector<Match>& matches, int64_t one_in) {
   constexpr float kCopyDistance = 0.03f;
-  const int64_t near = std::ranges::count_if(matches, [](const Match& match) {
+  const int64_t copies = std::ranges::count_if(matches, [](const Match& match) {
     return match.ratio < kDuplicateRatio || (!match.in_features && match.distance < kCopyDistance);
   });
-  return near > 1 && n * near > std::ssize(matches);
+  return copies > 1 && one_in * copies > std::ssize(matches);
 }
 
 /// Returns true if over a tenth of the images `train`, whose matches are `left_out`, have so many near duplicates that
@@ -58,8 +61,10 @@ double binomial_tail(int64_t k, int64_t n, double p) {
 
 /// Holds the matches of the real images that calibrate a search, and those of the samples.
 struct Matches {
-  std::vector<Match> unseen, left_out, samples;
-  int64_t searches = 1;  ///< that have been merged; each has one real image at the threshold
+  std::vector<Match> unseen;    ///< matches of held-out images
+  std::vector<Match> left_out;  ///< matches of training images among the other training images
+  std::vector<Match> samples;
+  int64_t searches = 1;  ///< number of merged searches; each has one real image exactly at the threshold
 
   /// Returns the ratios of the real images, ascending. Duplicates among them would pull a threshold to 0 and hide noisy
   /// copies, so they are left out.
@@ -79,8 +84,9 @@ struct Matches {
     return ratios[std::max<int64_t>(1, std::llround(rate * static_cast<double>(ratios.size()))) - 1];
   }
 
-  /// Takes the matches of `other` that have a lower ratio, after mapping its threshold `from` to the threshold `to`.
-  /// The map is piecewise linear, and keeps kDuplicateRatio and 1.
+  /// Merges another search of the same images: each image keeps the match with the lower ratio. The ratios of `other`
+  /// are first rescaled piecewise linearly, so that its threshold `from` becomes `to`, and kDuplicateRatio and 1 stay
+  /// fixed.
   void merge(const Matches& other, float from, float to) {
     const auto rescaled = [&](float ratio) {
       if (ratio < kDuplicateRatio) return ratio;
@@ -88,9 +94,11 @@ struct Matches {
       return from < 1 ? std::lerp(to, 1.f, (ratio - from) / (1 - from)) : 1.f;
     };
     for (const auto part : {&Matches::unseen, &Matches::left_out, &Matches::samples})
-      for (size_t i = 0; Match match : other.*part) {
+      for (size_t i = 0; i < (other.*part).size(); ++i) {
+        Match match = (other.*part)[i];
         match.ratio = rescaled(match.ratio);
-        if (Match& kept = (this->*part)[i++]; match.ratio < kept.ratio) kept = match;
+        Match& kept = (this->*part)[i];
+        if (match.ratio < kept.ratio) kept = match;
       }
     searches += other.searches;
   }
@@ -99,7 +107,8 @@ struct Matches {
 }  // namespace
 
 Verdict Memorization::verdict() const {
-  // Held-out images may be nearer to the training set than training images are to each other.
+  // The samples must also exceed the held-out images alone, which may be nearer to the training set than training
+  // images are to each other.
   const bool many_copies = copies.low > expected.high && copies.value > held_out_copies;
   // If samples are like real images, the near-duplicates of both are divided in proportion to their numbers.
   const double fraction = static_cast<double>(matches.size()) / (matches.size() + held_out + leave_one_out);
@@ -109,13 +118,14 @@ Verdict Memorization::verdict() const {
   if (exact_copies > 0 || many_copies || many_duplicates) return Verdict::kFail;
   if (is_blind) return Verdict::kReview;
   if (near_duplicates == 0) return Verdict::kPass;
-  // Few real images make nothing significant, so the samples must also fit the rate that was seen.
+  // There are some near-duplicates, but not significantly many. That says little if the real images are few, so a pass
+  // also requires that the count is plausible at the rate of near-duplicates seen among the real images.
   constexpr int64_t kMinRealImages = 100;
   const int64_t real = held_out + leave_one_out;
   if (real_duplicates == 0 || real < kMinRealImages) return Verdict::kReview;
   const double rate = Proportion::of(real_duplicates, real + 1).value;
-  return p_value > 0.05 && binomial_tail(near_duplicates, std::ssize(matches), rate) > 0.001 ? Verdict::kPass
-                                                                                             : Verdict::kReview;
+  const bool is_like_real = p_value > 0.05 && binomial_tail(near_duplicates, std::ssize(matches), rate) > 0.001;
+  return is_like_real ? Verdict::kPass : Verdict::kReview;
 }
 
 Memorization measure_memorization(std::shared_ptr<Device> device, const Dataset& samples, int64_t count,
@@ -125,20 +135,24 @@ Memorization measure_memorization(std::shared_ptr<Device> device, const Dataset&
   if (index.distinct().size() < 3)
     fail(ErrorCode::kData, "expected at least 3 different training images to compare with, found {} in {}",
          index.distinct().size(), train.name());
+  // Calibrate with held-out images, and fill up with training images that are matched against the other ones.
   const auto unseen_indices = evenly_spaced(index_range(0, held_out ? held_out->count() : 0), kCalibrationImages);
   auto left_out_indices = evenly_spaced(index.distinct(), kCalibrationImages - std::ssize(unseen_indices));
   Matches found{held_out ? index.search(*held_out, unseen_indices) : std::vector<Match>(),
                 index.search(train, left_out_indices, /*leave_one_out=*/true)};
-  const std::vector<Match>&unseen = found.unseen, &left_out = found.left_out;
-  // A small distance alone does not count here, because separate objects of one design have it too.
+  const std::vector<Match>& unseen = found.unseen;
+  const std::vector<Match>& left_out = found.left_out;
+  // has_near_copies() is not used here, because distinct objects of the same design also have small distances.
   const bool held_out_are_copies =
       held_out && (count_below(unseen, kDuplicateRatio) > std::max<int64_t>(1, std::ssize(unseen) / 20) ||
                    find_near_duplicates(unpacked(train), unpacked(*held_out)).are_many());
   const bool is_crowded = are_crowded(subset(unpacked(train), index.distinct()), left_out);
-  // A training image that has a twin is unlike a new one. Clean held-out images then calibrate alone.
-  if (has_near_copies(left_out, 10) && !is_crowded && !held_out_are_copies &&
-      std::ssize(unseen) >= kMinCalibrationImages)
-    left_out_indices.clear(), found.left_out.clear();
+  // Training images with near copies are no model of new images. Enough clean held-out images then calibrate alone.
+  const bool held_out_suffice = !is_crowded && !held_out_are_copies && std::ssize(unseen) >= kMinCalibrationImages;
+  if (has_near_copies(left_out, /*one_in=*/10) && held_out_suffice) {
+    left_out_indices.clear();
+    found.left_out.clear();
+  }
   const auto report = [&](int64_t done) {
     const auto calibrated = static_cast<double>(unseen.size() + left_out.size());
     if (on_progress) on_progress((calibrated + static_cast<double>(done)) / (calibrated + static_cast<double>(count)));
@@ -164,12 +178,14 @@ Memorization measure_memorization(std::shared_ptr<Device> device, const Dataset&
 
   // A new real image falls below the j-th lowest of n ratios with probability j / (n + 1).
   const std::vector<float> ratios = found.real_ratios();
-  const int64_t n = std::ssize(ratios),
-                j = std::ranges::lower_bound(ratios, threshold) - ratios.begin() + found.searches;
-  const Proportion none{0, 0, 0}, by_chance = n > 0 ? Proportion::of(j, n + 1) : none;
+  const int64_t n = std::ssize(ratios);
+  const int64_t j = std::ranges::lower_bound(ratios, threshold) - ratios.begin() + found.searches;
+  const Proportion none{.value = 0, .low = 0, .high = 0};
+  const Proportion by_chance = n > 0 ? Proportion::of(j, n + 1) : none;
   const Proportion duplicates = result.real_duplicates > 0
                                     ? Proportion::of(result.real_duplicates, result.held_out + result.leave_one_out)
                                     : none;
+  // A real image counts as a copy if it is a duplicate, or else if it falls below the threshold by chance.
   const auto either = [](double a, double b) { return a + (1 - a) * b; };
   result.expected = {either(duplicates.value, by_chance.value), either(duplicates.low, by_chance.low),
                      either(duplicates.high, by_chance.high)};
@@ -181,7 +197,8 @@ Memorization measure_memorization(std::shared_ptr<Device> device, const Dataset&
   if (result.verdict() != Verdict::kReview || result.is_blind || result.leave_one_out == std::ssize(index.distinct()))
     return result;
 
-  // The calibration images are too few to show a real rate of one in a thousand.
+  // The verdict is kReview, but the calibration images are too few to show a real duplicate rate of one in a thousand.
+  // Measure that rate on more training images, and keep the result only if it turns the verdict into a pass.
   const std::vector<Match> more =
       index.search(train, evenly_spaced(index.distinct(), kMaxLeftOut), /*leave_one_out=*/true);
   if (has_near_copies(more, 10)) return result;

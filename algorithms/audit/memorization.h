@@ -27,14 +27,14 @@ struct Memorization {
   int64_t near_duplicates = 0;  ///< number of samples below kDuplicateRatio, including the exact copies
 
   int64_t held_out = 0;              ///< number of held-out images that calibrate the threshold
-  int64_t leave_one_out = 0;         ///< number of training images that were added to them
-  int64_t held_out_duplicates = 0;   ///< how many of the former are near-duplicates of training images
-  int64_t real_duplicates = 0;       ///< how many of both are
+  int64_t leave_one_out = 0;         ///< number of training images that also calibrate it, by leave-one-out search
+  int64_t held_out_duplicates = 0;   ///< number of the `held_out` images that are near-duplicates of training images
+  int64_t real_duplicates = 0;       ///< the same, among the `held_out` and `leave_one_out` images together
   double held_out_copies = 0;        ///< fraction of the held-out images that count as copies
   int64_t train_duplicates = 0;      ///< number of training images that repeat an earlier one
   bool held_out_are_copies = false;  ///< over a twentieth of the held-out images are near copies of training images
-  /// Is true with `held_out_are_copies`, or if over a tenth of the training images are near copies of others. Copies
-  /// among the samples then do not stand out.
+  /// Says that the search cannot detect copies, because the real images themselves have many: `held_out_are_copies` is
+  /// set, or over a tenth of the training images are near copies of other training images.
   bool is_blind = false;
 
   /// Returns true if a sample counts as a copy.
@@ -46,7 +46,7 @@ struct Memorization {
   /// Returns kPass if near-duplicates are as rare as among real images (p > 0.05), and else kReview, which includes any
   /// near-duplicate if the real images have none, or are fewer than 100. Never returns kPass if `is_blind`.
   Verdict verdict() const;
-  /// Returns false if no copies were found, but could not have been.
+  /// Returns false if the search is blind (see `is_blind`) and has not found enough copies to fail the samples anyway.
   bool is_measured() const { return !is_blind || verdict() == Verdict::kFail; }
 };
 

@@ -11,8 +11,8 @@ namespace agon {
 namespace {
 
 constexpr int64_t kThumbnailSide = 16;
-constexpr size_t kCandidates = 64;
-constexpr size_t kScaleRank = 10;  // tolerates nine near-duplicates of a training image
+constexpr size_t kCandidates = 64;  // nearest training images of a query for which shifts are tried
+constexpr size_t kScaleRank = 10;  // Neighbor::scale is the distance at this rank, which tolerates nine near-duplicates
 
 using FloatRow = Eigen::Map<Eigen::ArrayXf>;
 
@@ -105,11 +105,15 @@ std::vector<Neighbor> NearestNeighbors::find(const Dataset& queries, std::span<c
 
 std::vector<std::vector<int32_t>> NearestNeighbors::candidates(const Dataset& queries,
                                                                std::span<const int32_t> indices) const {
-  // The nearest t maximizes q.t - |t|^2 / 2. One more column, 1 for q and -|t|^2 / 2 for t, makes that a GEMM.
-  constexpr int64_t kBlock = 512;  // training images per GEMM
-  const int64_t D = downscaler_.size(), K = D + 1, Q = std::ssize(indices);
+  // For a query q, the nearest training thumbnail t maximizes q.t - |t|^2 / 2. One extra column, which holds 1 for q
+  // and -|t|^2 / 2 for t, turns that score into a GEMM.
+  constexpr int64_t kBlock = 512;        // training images per GEMM
+  const int64_t D = downscaler_.size();  // values in a thumbnail
+  const int64_t K = D + 1;               // with the extra column
+  const int64_t Q = std::ssize(indices);
   Buffer<float> q(device_, Q * K), t(device_, kBlock * K), products(device_, Q * kBlock);
-  std::vector<float> rows(std::max(Q, kBlock) * K, 1.f), scores(Q * kBlock);
+  std::vector<float> rows(std::max(Q, kBlock) * K, 1.f);  // staging for q, and then for each block of t
+  std::vector<float> scores(Q * kBlock);
   std::vector<uint8_t> thumbnail(D);
   for (int64_t i = 0; i < Q; ++i) {
     downscaler_.apply(queries.images() + indices[i] * queries.values_per_item(), thumbnail.data());
@@ -120,8 +124,10 @@ std::vector<std::vector<int32_t>> NearestNeighbors::candidates(const Dataset& qu
   std::vector<TopScores> top(Q);
   for (int64_t first = 0; first < std::ssize(distinct_); first += kBlock) {
     const int64_t T = std::min(kBlock, std::ssize(distinct_) - first);
-    for (int64_t j = 0; j < T; ++j)
-      rows[j * K + D] = -standardize(thumbnails_.images() + distinct_[first + j] * D, D, &rows[j * K]) / 2;
+    for (int64_t j = 0; j < T; ++j) {
+      const float squared_norm = standardize(thumbnails_.images() + distinct_[first + j] * D, D, &rows[j * K]);
+      rows[j * K + D] = -squared_norm / 2;
+    }
     t.set(std::span(rows).first(T * K));
     device_->run(ops::Gemm{.replicas = 1,
                            .m = Q,
@@ -136,18 +142,18 @@ std::vector<std::vector<int32_t>> NearestNeighbors::candidates(const Dataset& qu
     for (int64_t i = 0; i < Q; ++i) top[i].add(&scores[i * T], &distinct_[first], T);
   }
   std::vector<std::vector<int32_t>> result;
-  for (TopScores& one : top) result.push_back(one.indices());
+  for (TopScores& best : top) result.push_back(best.indices());
   return result;
 }
 
 Neighbor NearestNeighbors::rerank(const uint8_t* image, const std::vector<int32_t>& candidates) const {
-  constexpr int64_t kShifts = 9;
+  constexpr int64_t kShifts = 9;  // -1, 0 or 1 pixels along each axis
   if (candidates.empty()) return {};
   const int64_t D = downscaler_.size();
   std::vector<uint8_t> thumbnail(D);
   std::vector<float> shifted(kShifts * D), other(D);
   for (int64_t s = 0; s < kShifts; ++s) {
-    downscaler_.apply(image, thumbnail.data(), s / 3 - 1, s % 3 - 1);
+    downscaler_.apply(image, thumbnail.data(), /*dy=*/s / 3 - 1, /*dx=*/s % 3 - 1);
     standardize(thumbnail.data(), D, &shifted[s * D]);
   }
   std::vector<std::pair<float, int32_t>> distances;

@@ -9,7 +9,8 @@
 namespace agon {
 namespace {
 
-/// Returns the ratio of the totals of `sums` and `weights`, with its interval within [lowest, 1].
+/// Returns the mean score over clusters (patients), which have `weights` scores that add up to `sums`. The 95% interval
+/// is Student's t on the cluster-robust standard error, clipped to [lowest, 1].
 Proportion clustered_mean(const std::vector<double>& sums, const std::vector<double>& weights, double lowest) {
   const auto clusters = static_cast<double>(sums.size());
   const double total = std::accumulate(weights.begin(), weights.end(), 0.0);
@@ -47,7 +48,9 @@ struct MaskAreas {
   double actual = 0;
 };
 
-/// Adds the pixels of image `index` to `areas` [M + 1], and returns the binary cross-entropy of its `logits` [H, W, M].
+/// Compares the predicted `logits` [H, W, M] of image `index` with its true mask, where M is the number of mask
+/// channels. Returns the summed binary cross-entropy, and adds the pixel counts to `areas` [M + 1], whose last entry
+/// collects the mask values that the network has no channel for.
 double compare_mask(const Predictor& predictor, const Annotations& truth, int64_t index, const float* logits,
                     std::vector<MaskAreas>& areas) {
   const SupervisedTask& task = predictor.network->task();
@@ -110,31 +113,35 @@ Proportion PatientScores::gain_over(const PatientScores& other) const {
 }
 
 int64_t Predictor::mask_channel(uint8_t value) const {
-  return mask_values.size() <= 2 ? (value > 0) - 1 : std::ranges::find(mask_values, value) - mask_values.begin() - 1;
+  if (mask_values.size() <= 2) return value > 0 ? 0 : -1;  // A binary mask has a single channel.
+  const int64_t position = std::ranges::find(mask_values, value) - mask_values.begin();
+  return position - 1;  // The background, at position 0, has no channel.
 }
 
 Predictions Predictor::predict(const Dataset& images) const {
-  constexpr int64_t kChunk = 16;
-  const auto& [image, K, M] = network->task();
+  constexpr int64_t kChunk = 16;  // images per forward pass
+  const auto& [image, classes, mask_channels] = network->task();
   const Dataset data = Downscaler(images, std::max(image.height, image.width)).apply(images);
   const Annotations& truth = data.annotations();
   const std::vector<int32_t> groups = patients_of(data);
   const int64_t pixels = image.height * image.width;
-  std::vector<std::vector<MaskAreas>> patients(std::ranges::max(groups) + 1, std::vector<MaskAreas>(M + 1));
+  std::vector<std::vector<MaskAreas>> patients(std::ranges::max(groups) + 1, std::vector<MaskAreas>(mask_channels + 1));
   Predictions result;
   Teacher::Logits logits;
   for (int64_t i = 0; i < data.count(); ++i) {
     const int64_t in_chunk = i % kChunk;
     if (in_chunk == 0)
       logits = network->logits(network_inputs(data, i, std::min(kChunk, data.count() - i), image.size()));
-    if (K > 0) {
-      const auto own = std::span(logits.classes).subspan(in_chunk * K, K);
-      result.labels.push_back(labels[std::ranges::max_element(own) - own.begin()]);
+    if (classes > 0) {
+      const auto class_logits = std::span(logits.classes).subspan(in_chunk * classes, classes);
+      result.labels.push_back(labels[std::ranges::max_element(class_logits) - class_logits.begin()]);
       if (data.classes() > 0)
-        result.class_fit.push_back(log_odds(own, std::ranges::find(labels, data.labels()[i]) - labels.begin()));
+        result.class_fit.push_back(
+            log_odds(class_logits, std::ranges::find(labels, data.labels()[i]) - labels.begin()));
     }
-    if (M > 0 && truth.masks) {
-      const double loss = compare_mask(*this, truth, i, &logits.masks[in_chunk * pixels * M], patients[groups[i]]);
+    if (mask_channels > 0 && truth.masks) {
+      const double loss =
+          compare_mask(*this, truth, i, &logits.masks[in_chunk * pixels * mask_channels], patients[groups[i]]);
       result.mask_fit.push_back(static_cast<float>(-loss));
     }
   }

@@ -9,8 +9,8 @@ namespace agon {
 
 /// Holds a model's scores on held-out patients. Images without a group count as a patient each.
 struct PatientScores {
-  std::vector<double> sums;     ///< [patients] of the scores, each in [0, 1]
-  std::vector<double> weights;  ///< [patients], the numbers of scores
+  std::vector<double> sums;     ///< [patients] sum of each patient's scores, which are in [0, 1]
+  std::vector<double> weights;  ///< [patients] number of scores in each sum
 
   /// Returns the accuracy of `predictions` [count] for each patient of the labeled images `data`.
   static PatientScores accuracy(const std::vector<int32_t>& predictions, const Dataset& data);
@@ -21,7 +21,8 @@ struct PatientScores {
   Proportion gain_over(const PatientScores& other) const;
 };
 
-/// Holds a network's results for `count` images. Those for which the network or the images lack targets are empty.
+/// Holds a network's results for `count` images. A field is empty if the network does not predict its target (a class
+/// or a mask), or if it needs a true target that the images lack.
 struct Predictions {
   std::vector<int32_t> labels;  ///< [count]
   PatientScores accuracy;
@@ -32,11 +33,12 @@ struct Predictions {
 
 /// Holds a trained network, and what its outputs mean in the real data.
 struct Predictor {
-  std::vector<int32_t> labels;       ///< [K], the real class of each logit, or -1
+  std::vector<int32_t> labels;       ///< [class logits] the real class that each logit stands for, or -1
   std::vector<uint8_t> mask_values;  ///< the background, and then the value of each channel of the mask
   std::shared_ptr<Teacher> network;
 
-  /// Returns the channel for a `value` of a mask: -1 for the background, and the number of channels if it has none.
+  /// Returns the output channel that predicts a mask's `value`. Returns -1 for the background, and the number of
+  /// channels for a value that no channel predicts.
   int64_t mask_channel(uint8_t value) const;
   /// Runs the network on `images`, which are first downscaled if they are larger than its input.
   Predictions predict(const Dataset& images) const;

@@ -26,17 +26,20 @@ LabeledFeatures labeled_features(FeatureExtractor& extractor, const Dataset& dat
           indices};
 }
 
-/// Assigns each of `test` to the class of `train` whose mean is nearest in the Mahalanobis distance.
+/// Fits a linear discriminant to `train`, and returns its accuracy on `test`. Each test image is assigned to the class
+/// whose mean is nearest in the Mahalanobis distance.
 Accuracy discriminant_accuracy(LabeledFeatures train, const LabeledFeatures& test, int64_t classes) {
   linalg::MatrixXd means = linalg::MatrixXd::Zero(classes, train.x.cols());
   std::vector<double> counts(classes);
   for (size_t i = 0; i < train.y.size(); ++i)
     means.row(train.y[i]) += (train.x.row(i) - means.row(train.y[i])) / ++counts[train.y[i]];
+  // Compute the within-class scatter matrix, and shrink it toward a multiple of the identity.
   for (size_t i = 0; i < train.y.size(); ++i) train.x.row(i) -= means.row(train.y[i]);
   linalg::MatrixXd within = linalg::matmul_tn(train.x, train.x);
   within.diagonal().array() += within.diagonal().mean() + 1e-9;
   const linalg::MatrixXd weights = linalg::matmul(linalg::inverse_spd(within), means.transpose());
   linalg::MatrixXd scores = linalg::matmul(test.x, weights);
+  // Subtract each class's bias. A class without training images is never predicted.
   for (int64_t c = 0; c < classes; ++c)
     scores.col(c).array() -= counts[c] > 0 ? means.row(c).dot(weights.col(c)) / 2 : INFINITY;
   std::vector<int32_t> predictions(test.y.size());
@@ -48,8 +51,8 @@ Accuracy discriminant_accuracy(LabeledFeatures train, const LabeledFeatures& tes
 
 Probe measure_probe(FeatureExtractor& extractor, const Dataset& samples, const Dataset& train, const Dataset& test) {
   extractor.set_image_shape({train.height(), train.width(), train.channels()});
-  const int64_t count = std::min({Probe::kMaxImages, samples.count(), train.count()}),
-                classes = std::max({samples.classes(), train.classes(), test.classes()});
+  const int64_t count = std::min({Probe::kMaxImages, samples.count(), train.count()});
+  const int64_t classes = std::max({samples.classes(), train.classes(), test.classes()});
   const LabeledFeatures held_out = labeled_features(extractor, test, Probe::kMaxImages, /*are_real=*/true);
   return {discriminant_accuracy(labeled_features(extractor, train, count, /*are_real=*/true), held_out, classes),
           discriminant_accuracy(labeled_features(extractor, samples, count, /*are_real=*/false), held_out, classes)};

@@ -29,7 +29,7 @@ class ScoreDistribution {
   double above(float score) const {
     return std::min(1., mass_[std::ranges::lower_bound(scores_, score, std::greater<>()) - scores_.begin()]);
   }
-  /// Works like above(), but counts half of the ties.
+  /// Returns the fraction of the scores above `score`, plus half of those equal to it (DeLong's placement value).
   double placement(float score) const {
     return (above(score) + mass_[std::ranges::upper_bound(scores_, score, std::greater<>()) - scores_.begin()]) / 2;
   }
@@ -38,7 +38,8 @@ class ScoreDistribution {
     constexpr double kRounding = 1e-9;
     return scores_[std::upper_bound(mass_.begin(), mass_.end() - 1, fraction + kRounding) - mass_.begin() - 1];
   }
-  /// Returns the variance of the weighted mean of other.placement() over these scores, whose value is `mean`.
+  /// Returns these scores' term of DeLong's variance of the AUC. `mean` is the weighted mean of their placements in
+  /// `other`.
   double placement_variance(const ScoreDistribution& other, double mean) const {
     double sum = 0;
     for (size_t i = 0; i < scores_.size(); ++i)
@@ -64,19 +65,23 @@ double two_sided_z(double alpha) {
 
 Roc compute_roc(std::span<const float> positives, std::span<const float> negatives, std::span<const double> weights,
                 int64_t comparisons) {
-  const ScoreDistribution P(positives, std::vector<double>(positives.size(), 1)), N(negatives, weights);
+  const ScoreDistribution positive(positives, std::vector<double>(positives.size(), 1));
+  const ScoreDistribution negative(negatives, weights);
   const double z = two_sided_z(0.05 / static_cast<double>(comparisons));
 
   double auc = 0;
-  for (const float score : positives) auc += (1 - N.placement(score)) / static_cast<double>(positives.size());
+  for (const float score : positives) auc += (1 - negative.placement(score)) / static_cast<double>(positives.size());
   auc = std::clamp(auc, 0., 1.);
-  const double variance = P.placement_variance(N, 1 - auc) + N.placement_variance(P, auc);
-  // If the scores are separated or all equal, the estimate is 0. The upper bound auc (1 - auc) / min(m, n) replaces it.
-  const double trials = variance > 1e-20 ? auc * (1 - auc) / variance : std::min(P.size(), N.size());
+  const double variance = positive.placement_variance(negative, 1 - auc) + negative.placement_variance(positive, auc);
+  // `trials` is the size of a binomial sample with that variance, which the Wilson interval needs. If the scores are
+  // separated or all equal, the estimated variance is 0, and the size of the smaller group is the conservative choice.
+  const double trials = variance > 1e-20 ? auc * (1 - auc) / variance : std::min(positive.size(), negative.size());
 
   // The threshold whose true FPR is kLowFpr has an observed FPR within `margin` of that.
-  const double margin = z * std::sqrt(kLowFpr * (1 - kLowFpr) / N.size());
-  const auto tpr_at = [&](double fpr) { return Proportion::wilson(P.above(N.threshold(fpr)), P.size(), z); };
+  const double margin = z * std::sqrt(kLowFpr * (1 - kLowFpr) / negative.size());
+  const auto tpr_at = [&](double fpr) {
+    return Proportion::wilson(positive.above(negative.threshold(fpr)), positive.size(), z);
+  };
   return {.auc = Proportion::wilson(auc, trials, z),
           .tpr = {tpr_at(kLowFpr).value, margin > kLowFpr ? 0 : tpr_at(kLowFpr - margin).low,
                   tpr_at(kLowFpr + margin).high}};

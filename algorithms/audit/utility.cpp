@@ -23,11 +23,18 @@ std::vector<int32_t> spread_by_size(const Partition& partition, std::vector<int3
 /// Holds the results of compare_training_sets().
 struct SetComparison {
   Predictor real;                  ///< trained on all real images
-  std::vector<Predictions> alone;  ///< on the test images, after training on all real images and on each site's
-  Predictions synthetic;           ///< the same for the samples
-  std::optional<Benefit> benefit;  ///< empty, like `synthetic`, if classifiers find no labels in the samples
+  std::vector<Predictions> alone;  ///< test predictions after training on all real images, and then on each site's
+  Predictions synthetic;           ///< test predictions after training on the samples alone
+  std::optional<Benefit> benefit;  ///< empty, like `synthetic`, if the task is classification and samples lack labels
 };
 
+/// Trains one network for the task `targets` on each of several training sets, and tests them all on `test`. The sets
+/// are, in this order:
+///   1. all real images, and then the shard of each worker in `sites`
+///   2. each of those, mixed with the samples
+///   3. the samples alone
+///   4. three ever smaller random subsets of the real images, for the learning curve
+/// Only the first group is trained if the task is classification and the samples have no labels.
 SetComparison compare_training_sets(const std::shared_ptr<Device>& device, const Predictor& targets,
                                     const Dataset& samples, const Dataset& train, const Dataset& test,
                                     const Partition& workers, const std::vector<int32_t>& sites,
@@ -35,48 +42,61 @@ SetComparison compare_training_sets(const std::shared_ptr<Device>& device, const
   std::vector<int32_t> subset = index_range(0, train.count());
   std::vector<TrainingSet> sets{{subset}};
   for (const int32_t n : sites) sets.push_back({workers.shards[n]});
-  const size_t alone = sets.size();
+  const size_t real_sets = sets.size();
   if (targets.labels.empty() || samples.classes() > 0) {
-    for (size_t r = 0; r < alone; ++r) sets.push_back({sets[r].own, true});
-    sets.push_back({{}, true});
+    for (size_t r = 0; r < real_sets; ++r) sets.push_back({.own = sets[r].own, .with_samples = true});
+    sets.push_back({.with_samples = true});
     HostRandom(options.seed, RandomStream::kPartition).shuffle(subset);
-    const double all = static_cast<double>(train.count()), fewest = std::clamp(all / 8, 1., 100.);
+    // The sizes of the subsets fall geometrically from `total` to `fewest`.
+    const double total = static_cast<double>(train.count());
+    const double fewest = std::clamp(total / 8, 1., 100.);
     for (const double k : {1., 2., 3.}) {
-      subset.resize(std::llround(all * std::pow(fewest / all, k / 3)));
+      subset.resize(std::llround(total * std::pow(fewest / total, k / 3)));
       sets.push_back({subset});
     }
   }
   const std::vector<Predictor> networks = train_networks(device, targets, samples, train, sets, options, on_progress);
   SetComparison result{networks.front()};
-  for (size_t r = 0; r < alone; ++r) result.alone.push_back(networks[r].predict(test));
-  if (sets.size() == alone) return result;
+  for (size_t r = 0; r < real_sets; ++r) result.alone.push_back(networks[r].predict(test));
+  if (sets.size() == real_sets) return result;
 
   const auto score = targets.labels.empty() ? &Predictions::dice : &Predictions::accuracy;
-  result.synthetic = networks[2 * alone].predict(test);
-  Benefit& benefit = result.benefit.emplace(Benefit{networks[2 * alone], result.synthetic.*score});
-  for (size_t r = 0; r < alone; ++r)
+  const size_t samples_only = 2 * real_sets;  // index of the set without real images
+  result.synthetic = networks[samples_only].predict(test);
+  Benefit& benefit =
+      result.benefit.emplace(Benefit{.student = networks[samples_only], .samples = result.synthetic.*score});
+  for (size_t r = 0; r < real_sets; ++r)
     benefit.sites.push_back(Benefit::Site::of(r == 0 ? -1 : sites[r - 1], std::ssize(sets[r].own),
-                                              result.alone[r].*score, networks[alone + r].predict(test).*score));
+                                              result.alone[r].*score, networks[real_sets + r].predict(test).*score));
   benefit.learning_curve = {{train.count(), benefit.sites.front().own}};
-  for (size_t r = 2 * alone + 1; r < sets.size(); ++r)
+  for (size_t r = samples_only + 1; r < sets.size(); ++r)
     benefit.learning_curve.push_back({std::ssize(sets[r].own), (networks[r].predict(test).*score).mean()});
   return result;
 }
 
-/// Writes the target of an image into the zeros at `y`: [K] for a classifier, and [H, W, M] for a U-Net.
+/// Writes the training target of image `index` to `y`, which must be zeroed.
+///   U-Net       [H, W, mask channels]: 1 inside the channel's class, -1 outside, and 0 at ignored pixels
+///   classifier  [classes]: a sample's soft label if it has one, and otherwise the one-hot label
 void write_target(const Predictor& targets, const Dataset& data, int64_t index, bool is_sample, float* y) {
-  const int64_t area = data.height() * data.width(), M = std::ssize(targets.mask_values) - 1;
-  const std::vector<float>& soft = data.annotations().soft_labels;
-  if (targets.labels.empty()) {
+  const bool is_segmentation = targets.labels.empty();
+  if (is_segmentation) {
+    const int64_t area = data.height() * data.width();
+    const int64_t mask_channels = std::ssize(targets.mask_values) - 1;
     for (const uint8_t value : std::span(*data.annotations().masks).subspan(index * area, area)) {
       const int64_t channel = targets.mask_channel(value);
-      for (int64_t m = 0; m < M; ++m) *y++ = data.annotations().ignores(value) ? 0.f : m == channel ? 1.f : -1.f;
+      for (int64_t m = 0; m < mask_channels; ++m) {
+        const float sign = m == channel ? 1.f : -1.f;
+        *y++ = data.annotations().ignores(value) ? 0.f : sign;
+      }
     }
-  } else if (const int64_t columns = std::ssize(soft) / data.count(); is_sample && columns > 0) {
-    std::copy_n(&soft[index * columns], std::min(columns, std::ssize(targets.labels)), y);
-  } else {
-    y[data.labels()[index]] = 1;
+    return;
   }
+  const std::vector<float>& soft = data.annotations().soft_labels;
+  const int64_t soft_classes = std::ssize(soft) / data.count();
+  if (is_sample && soft_classes > 0)
+    std::copy_n(&soft[index * soft_classes], std::min(soft_classes, std::ssize(targets.labels)), y);
+  else
+    y[data.labels()[index]] = 1;
 }
 
 }  // namespace
@@ -96,33 +116,35 @@ Benefit::Worth Benefit::worth() const {
 std::vector<Predictor> train_networks(const std::shared_ptr<Device>& device, const Predictor& targets,
                                       const Dataset& samples, const Dataset& train, std::span<const TrainingSet> sets,
                                       const UtilityOptions& options, const std::function<void(double)>& on_progress) {
-  constexpr int64_t kBatch = 24, kMaxReplicas = 16;
+  constexpr int64_t kBatch = 24;
+  constexpr int64_t kMaxReplicas = 16;  // networks that train at once, as the replicas of one BatchedModel
   const SupervisedTask task{{train.height(), train.width(), train.channels()},
                             std::ssize(targets.labels),
                             AnnotationInfo{.mask_values = targets.mask_values}.mask_channels()};
-  // Several classes of a mask may stand for left and right, and smaller images are often characters.
+  // Augment by mirroring only where that keeps the target: images below 32 pixels are often characters, and the classes
+  // of a mask with several channels may stand for left and right.
   const bool flips = task.classes > 0 ? std::min(train.height(), train.width()) >= 32 : task.mask_channels == 1;
   const std::shared_ptr<const Network> network = task.network("audit's network");
   std::vector<Predictor> trained;
   for (int64_t first = 0; first < std::ssize(sets); first += kMaxReplicas) {
-    const int64_t R = std::min(kMaxReplicas, std::ssize(sets) - first);
-    BatchedModel model(device, network, supervised_options(R, options.seed));
+    const int64_t replicas = std::min(kMaxReplicas, std::ssize(sets) - first);
+    BatchedModel model(device, network, supervised_options(replicas, options.seed));
     const Model student(model);
-    TensorBuffer images(device, R, kBatch, task.image), truth(device, R, kBatch, network->output());
-    std::vector<float> x(R * kBatch * task.image.size()), y;
+    TensorBuffer images(device, replicas, kBatch, task.image), truth(device, replicas, kBatch, network->output());
+    std::vector<float> x(replicas * kBatch * task.image.size()), y;
     // All replicas get the same random numbers, so that none depends on its place among the others.
-    std::vector<HostRandom> randoms(R, HostRandom(options.seed, RandomStream::kSamples));
-    Buffer<uint32_t> same_worker(device, R);
+    std::vector<HostRandom> randoms(replicas, HostRandom(options.seed, RandomStream::kSamples));
+    Buffer<uint32_t> same_worker(device, replicas);
     Buffer<uint64_t> iteration(device, 1);
     const RandomKey key{options.seed, static_cast<uint32_t>(RandomStream::kAugmentation), 0, same_worker.data(),
                         iteration.data()};
     for (int64_t step = 0; step < options.steps; ++step) {
-      y.assign(R * kBatch * network->output().size(), 0);
-      for (int64_t i = 0; i < R * kBatch; ++i) {
-        const auto& [own, with_samples] = sets[first + i / kBatch];
-        const bool is_sample = own.empty() || (with_samples && i % 2);
-        const int64_t drawn = randoms[i / kBatch].randint(is_sample ? samples.count() : std::ssize(own));
-        const int64_t index = is_sample ? drawn : own[drawn];
+      y.assign(replicas * kBatch * network->output().size(), 0);
+      for (int64_t i = 0; i < replicas * kBatch; ++i) {
+        const auto& [real_indices, with_samples] = sets[first + i / kBatch];
+        const bool is_sample = real_indices.empty() || (with_samples && i % 2 == 1);  // Mixed batches alternate.
+        const int64_t drawn = randoms[i / kBatch].randint(is_sample ? samples.count() : std::ssize(real_indices));
+        const int64_t index = is_sample ? drawn : real_indices[drawn];
         write_network_input(is_sample ? samples : train, index, &x[i * task.image.size()]);
         write_target(targets, is_sample ? samples : train, index, is_sample, &y[i * network->output().size()]);
       }
@@ -132,9 +154,9 @@ std::vector<Predictor> train_networks(const std::shared_ptr<Device>& device, con
                       step, options.steps);
       device->run(ops::Advance{iteration.data()});
       if (on_progress && step % 20 == 19)
-        on_progress(static_cast<double>(first * options.steps + R * (step + 1)) / (options.steps * sets.size()));
+        on_progress(static_cast<double>(first * options.steps + replicas * (step + 1)) / (options.steps * sets.size()));
     }
-    for (int64_t r = 0; r < R; ++r)
+    for (int64_t r = 0; r < replicas; ++r)
       trained.emplace_back(targets).network =
           std::make_shared<Teacher>(device, task, GeneratorWeights{model.replica_weights(r), model.replica_state(r)});
   }
@@ -149,17 +171,19 @@ Accuracy accuracy_of(const std::vector<int32_t>& predictions, const std::vector<
   }
   Accuracy accuracy{.by_class = std::vector<std::optional<Proportion>>(classes)};
   int64_t all_correct = 0;
-  double present = 0, sum = 0, inverse_counts = 0;
+  double tested_classes = 0, accuracy_sum = 0, inverse_counts = 0;
   for (int64_t c = 0; c < classes; ++c) {
     if (tested[c] == 0) continue;
     accuracy.by_class[c] = Proportion::of(correct[c], tested[c]);
     all_correct += correct[c];
-    present += 1;
-    sum += accuracy.by_class[c]->value;
+    tested_classes += 1;
+    accuracy_sum += accuracy.by_class[c]->value;
     inverse_counts += 1 / static_cast<double>(tested[c]);
   }
   accuracy.overall = Proportion::of(all_correct, std::ssize(labels));
-  accuracy.balanced = Proportion::wilson(sum / present, present * present / inverse_counts);  // Kish's effective size
+  // The interval of the balanced accuracy uses Kish's effective sample size, since the classes differ in their counts.
+  accuracy.balanced =
+      Proportion::wilson(accuracy_sum / tested_classes, tested_classes * tested_classes / inverse_counts);
   return accuracy;
 }
 
@@ -170,6 +194,7 @@ Utility measure_utility(const std::shared_ptr<Device>& device, const Dataset& sa
   const auto score = [&](const std::vector<int32_t>& predictions) {
     Accuracy accuracy = accuracy_of(predictions, test.labels(), classes);
     if (test.annotations().groups.empty()) return accuracy;
+    // Images of one patient are correlated, so widen the interval to cover the one that is computed by patient.
     const Proportion clustered = PatientScores::accuracy(predictions, test).mean();
     accuracy.overall.low = std::min(accuracy.overall.low, clustered.low);
     accuracy.overall.high = std::max(accuracy.overall.high, clustered.high);
@@ -181,31 +206,36 @@ Utility measure_utility(const std::shared_ptr<Device>& device, const Dataset& sa
   const std::vector<int64_t> counts = train.class_counts();
   Utility utility{.majority = score_constant(std::ranges::max_element(counts) - counts.begin()).overall.value};
 
-  std::vector<int32_t> trained;
+  // A worker with a single class always predicts that class, so only the others need a classifier.
+  std::vector<int32_t> trained_workers;
   const auto worker_counts = workers.class_counts(train.labels(), train.classes());
   const auto classes_at = [&](int32_t n) { return train.classes() - std::ranges::count(worker_counts[n], 0); };
   for (int32_t n = 0; n < workers.workers() && options.max_workers > 0; ++n) {
     const std::vector<int32_t>& shard = workers.shards[n];
-    if (classes_at(n) > 1) trained.push_back(n);
+    if (classes_at(n) > 1) trained_workers.push_back(n);
     if (classes_at(n) == 1)
       utility.alone.push_back({n, std::ssize(shard), 1, score_constant(train.labels()[shard.front()])});
   }
-  trained = spread_by_size(workers, std::move(trained), options.max_workers);
+  trained_workers = spread_by_size(workers, std::move(trained_workers), options.max_workers);
 
   const SetComparison found = compare_training_sets(device, {.labels = index_range(0, classes)}, samples, train, test,
-                                                    workers, trained, options, on_progress);
-  auto next = found.alone.begin();
-  utility.real = score(next++->labels);
-  for (const int32_t n : trained)
-    utility.alone.push_back({n, std::ssize(workers.shards[n]), classes_at(n), score(next++->labels)});
+                                                    workers, trained_workers, options, on_progress);
+  utility.real = score(found.alone.front().labels);
+  for (size_t i = 0; i < trained_workers.size(); ++i) {
+    const int32_t n = trained_workers[i];
+    utility.alone.push_back({.worker = n,
+                             .images = std::ssize(workers.shards[n]),
+                             .classes = classes_at(n),
+                             .accuracy = score(found.alone[1 + i].labels)});
+  }
   std::ranges::sort(utility.alone, {}, &Utility::Worker::worker);
   utility.benefit = found.benefit;
   if (utility.benefit) {
     utility.synthetic = score(found.synthetic.labels);
   } else {
     utility.predicted.resize(classes);
-    for (const Predictions assigned = found.real.predict(samples); const int32_t label : assigned.labels)
-      ++utility.predicted[label];
+    const Predictions assigned = found.real.predict(samples);
+    for (const int32_t label : assigned.labels) ++utility.predicted[label];
   }
   return utility;
 }
@@ -216,18 +246,19 @@ std::optional<Benefit> measure_segmentation(const std::shared_ptr<Device>& devic
                                             const std::function<void(double)>& on_progress) {
   const auto is_foreground = [&](uint8_t value) { return value > 0 && !test.annotations().ignores(value); };
   if (std::ranges::none_of(*test.annotations().masks, is_foreground)) return std::nullopt;
-  std::set<uint8_t> all;
+  // The U-Net predicts the values of all three datasets. Binary masks, whether 0/1 or 0/255, share a single channel.
+  std::set<uint8_t> mask_values;
   bool is_binary = true;
   for (const Dataset* data : {&samples, &train, &test}) {
     const std::vector<uint8_t>& values = data->annotations().mask_values;
-    all.insert(values.begin(), values.end());
+    mask_values.insert(values.begin(), values.end());
     is_binary &= values.size() == 1 || is_binary_mask(values);
   }
-  if (is_binary) all = {0, 1};
+  if (is_binary) mask_values = {0, 1};
   std::vector<int32_t> sites = spread_by_size(workers, index_range(0, workers.workers()), options.max_workers);
   std::erase_if(sites, [&](int32_t n) { return workers.shards[n].empty(); });
-  return compare_training_sets(device, {.mask_values = {all.begin(), all.end()}}, samples, train, test, workers, sites,
-                               options, on_progress)
+  return compare_training_sets(device, {.mask_values = {mask_values.begin(), mask_values.end()}}, samples, train, test,
+                               workers, sites, options, on_progress)
       .benefit;
 }
 

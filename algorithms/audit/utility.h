@@ -31,9 +31,10 @@ struct UtilityOptions {
   uint64_t seed = 1;        ///< for the initial weights, the batches and their augmentation
 };
 
-/// Holds the accuracies of a linear probe, which shares no architecture with the teacher, and takes hard labels.
+/// Holds the accuracies of a linear classifier on pretrained features (a linear probe). It is a second opinion on
+/// utility, because it shares no architecture with the generator's teacher and ignores soft labels.
 struct Probe {
-  static constexpr int64_t kMaxImages = 1000;  ///< of each set
+  static constexpr int64_t kMaxImages = 1000;  ///< most images that are used for fitting, and for testing
 
   Accuracy real;       ///< fitted to real training images
   Accuracy synthetic;  ///< fitted to as many samples
@@ -60,18 +61,19 @@ struct Utility {
   std::vector<Worker> alone;          ///< in the order of the workers
   double majority = 0;                ///< accuracy of always predicting the most frequent training class
   std::vector<int64_t> predicted;     ///< [classes] unlabeled samples that the real classifier assigns to each class
-  std::optional<Benefit> benefit;     ///< in accuracy, if the samples have labels
-  std::optional<Probe> probe;         ///< if they have, and there are pretrained features
+  std::optional<Benefit> benefit;     ///< the accuracy that each site gains, if the samples have labels
+  std::optional<Probe> probe;         ///< set if the samples have labels and there is a feature extractor
 };
 
-/// Says what a network is trained on. With both parts, each fills half of every batch.
+/// Says what a network is trained on: real images, samples, or both, in which case each fills half of every batch.
 struct TrainingSet {
   std::vector<int32_t> own;  ///< indices of real images
   bool with_samples = false;
 };
 
-/// Trains a SupervisedTask::network() on each of `sets` by supervised_step(), for the `labels` or the `mask_values` of
-/// `targets`. Soft labels of `samples` replace their labels. Binary masks are mirrored, and classes from 32 pixels on.
+/// Trains one SupervisedTask::network() on each of `sets`, and returns the networks in that order. They are classifiers
+/// if targets.labels is set, and otherwise U-Nets for targets.mask_values. Samples with soft labels are trained on
+/// those. Random mirroring augments binary segmentation, and classification of images of at least 32 x 32 pixels.
 /// `on_progress` receives the fraction done.
 std::vector<Predictor> train_networks(const std::shared_ptr<Device>& device, const Predictor& targets,
                                       const Dataset& samples, const Dataset& train, std::span<const TrainingSet> sets,

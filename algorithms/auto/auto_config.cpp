@@ -43,10 +43,12 @@ namespace {
 using namespace auto_rules;
 using nlohmann::json;
 
+// The largest float sample that the automatic networks support, in values per channel.
 constexpr int64_t kMaxAutoValues = 256 * 256;
 
-// Fractions of the budget, with which the teacher takes about 1,000 steps on images of 64 x 64.
-constexpr double kClassTeacherShare = 1. / 8, kMaskTeacherShare = 1. / 4;
+// Fractions of the FLOP budget that a teacher gets. They buy about 1,000 teacher steps on images of 64 x 64 pixels.
+constexpr double kClassTeacherShare = 1. / 8;
+constexpr double kMaskTeacherShare = 1. / 4;
 
 // ---- The algorithm ------------------------------------------------------------------------------------------------
 
@@ -55,21 +57,23 @@ bool is_large_image(const DataShape& data) {
   return data.value_bytes == 1 && std::min(data.sample.height, data.sample.width) >= kMinLargeSide;
 }
 
-/// Returns true if cyclic should replace md-gan, which over sites sends 24 times the bytes for images of 64 x 64
-/// (tools/experiments/reports/ranking.md), and cannot keep attributes there. A key that only md-gan has,
-/// such as algorithm.aggregation, asks for md-gan.
+/// Returns true if the algorithm cyclic should replace md-gan, which is the case for large images or attributes at
+/// sites. There, md-gan sends 24 times as many bytes for images of 64 x 64 pixels
+/// (tools/experiments/reports/ranking.md), and would have to send the attributes to the server. Returns false if the
+/// user has set a key that only md-gan has, such as algorithm.aggregation.
 bool prefers_cyclic(const Settings& settings, const DataShape& data) {
-  const std::vector<Settings::Option>& shared = algorithm_kind("cyclic").options;
+  const std::vector<Settings::Option>& cyclic_options = algorithm_kind("cyclic").options;
   const auto asks_for_md_gan = [&](const Settings::Option& option) {
-    return settings.is_set(option.key) && std::ranges::count(shared, option.key, &Settings::Option::key) == 0;
+    return settings.is_set(option.key) && std::ranges::count(cyclic_options, option.key, &Settings::Option::key) == 0;
   };
-  return !data.workers.empty() && (is_large_image(data) || !data.annotations.attributes.empty()) &&
-         std::ranges::none_of(algorithm_of(settings).options, asks_for_md_gan);
+  const bool has_sites = !data.workers.empty();
+  const bool suits_cyclic = is_large_image(data) || !data.annotations.attributes.empty();
+  return has_sites && suits_cyclic && std::ranges::none_of(algorithm_of(settings).options, asks_for_md_gan);
 }
 
 // ---- The budget -----------------------------------------------------------------------------------------------------
 
-/// Returns the generator's steps in an iteration.
+/// Returns the number of generator steps in one iteration. It exceeds 1 only if the workers take turns, as in cyclic.
 int64_t steps_per_turn(const Settings& settings) {
   return algorithm_of(settings).takes_turns ? config_of(settings).algorithm.local_steps : 1;
 }
@@ -81,14 +85,16 @@ int64_t min_iterations(const Settings& settings) {
   return algorithm_of(settings).iterates_over_epochs ? 1 : (kMinSteps + steps - 1) / steps;
 }
 
-/// Limits the epochs that a budget buys. Up to here, 300 images were not copied (tools/experiments/reports/budgets.md).
+/// The most epochs that a budget may buy. In runs up to this length on 300 training images, the generator did not copy
+/// them (tools/experiments/reports/budgets.md).
 constexpr double kMaxEpochs = 2000;
 
-/// Returns the iterations of kMaxEpochs for the recipes that were measured so, and else infinity.
+/// Returns the number of iterations that make kMaxEpochs epochs. The limit was measured only for the automatic
+/// generators of the recipes "small" and "images", so other runs get infinity.
 double iteration_limit(Settings settings, const DataShape& data) {
-  if (const RunConfig& config = config_of(settings); config.generator.net != "auto" || data.sample.flat() ||
-                                                     (config.run.recipe != "small" && config.run.recipe != "images"))
-    return INFINITY;
+  const RunConfig& config = config_of(settings);
+  const bool is_measured_recipe = config.run.recipe == "small" || config.run.recipe == "images";
+  if (config.generator.net != "auto" || data.sample.flat() || !is_measured_recipe) return INFINITY;
   settings.set_integer("run.iterations", 1);
   return std::ceil(kMaxEpochs / planned_epochs(settings, data));
 }
@@ -104,7 +110,8 @@ void warn_of_length(const Settings& settings, const DataShape& data, std::vector
         "audit` before releasing samples",
         iterations > limit ? "should not exceed" : "leaves the rest of its budget unspent at", kMaxEpochs, data.count));
   } else if (is_large_image(data) && config_of(settings).generator.init_from.empty()) {
-    const double tflop = run_flops(settings, data).total(iterations) / 1e12, enough = sufficient_tflop(data.sample);
+    const double tflop = run_flops(settings, data).total(iterations) / 1e12;
+    const double enough = sufficient_tflop(data.sample);
     if (tflop < 0.6 * enough)  // The margin allows for the noise in two timings of --minutes.
       warnings.push_back(
           fmt::format("images of {} x {} pixels need about {:.0f} TFLOP, but the run has {:.3g}, so expect blurs or "
@@ -120,8 +127,8 @@ void warn_of_length(const Settings& settings, const DataShape& data, std::vector
                     epochs, kManyEpochs));
 }
 
-/// Returns the fraction of the budget that a teacher gets, or 0 if the run needs none. FedAvg cannot teach classes that
-/// no worker sees side by side.
+/// Returns the fraction of the FLOP budget that the teacher gets, or 0 if the run needs no teacher. Masks always need
+/// one. Classes get one only for an automatic class-conditional generator of large images.
 double teacher_share(const Settings& settings, const DataShape& data) {
   if (data.sample.flat()) return 0;
   if (data.annotations.mask_channels() > 0) return kMaskTeacherShare;
@@ -129,21 +136,23 @@ double teacher_share(const Settings& settings, const DataShape& data) {
   const auto has_two_classes = [](const std::vector<int64_t>& counts) {
     return std::ranges::count_if(counts, [](int64_t count) { return count > 0; }) > 1;
   };
-  return is_open(settings, "generator") && is_large_image(data) && data.classes > 1 && gan.conditional != "no" &&
-                 gan.condition_channels == 0 &&
-                 (data.workers.empty() ? config_of(settings).data.partition.kind != "one-class"
-                                       : std::ranges::any_of(data.workers, has_two_classes))
-             ? kClassTeacherShare
-             : 0;
+  const bool generates_classes = data.classes > 1 && gan.conditional != "no" && gan.condition_channels == 0;
+  if (!is_open(settings, "generator") || !is_large_image(data) || !generates_classes) return 0;
+  // The teacher is trained by FedAvg, which cannot learn to tell classes apart if each worker has only one.
+  const bool a_worker_has_two_classes = data.workers.empty() ? config_of(settings).data.partition.kind != "one-class"
+                                                             : std::ranges::any_of(data.workers, has_two_classes);
+  return a_worker_has_two_classes ? kClassTeacherShare : 0;
 }
 
-/// Gives the teacher its `share` of the run's FLOPs. Classes do without one that would be too weak to improve them.
+/// Sets teacher.steps to as many steps as the fraction `share` of the run's FLOPs buys. A teacher that only classifies
+/// is left out if it would get too few steps to improve the labels.
 void choose_teacher_steps(Settings& settings, const Problem& problem, const DataShape& data, double share) {
-  constexpr double kMinClassSteps = 200, kMaxTeacherSteps = 4000;
+  constexpr double kMinClassSteps = 200;
+  constexpr double kMaxTeacherSteps = 4000;
   const double flops = config_of(settings).run.iterations.word == "auto"
                            ? problem.tflop * 1e12
                            : run_flops(settings, data).total(iterations_of(settings)) / (1 - share);
-  settings.set_integer("teacher.steps", 1);
+  settings.set_integer("teacher.steps", 1);  // so that teacher_flops() returns the cost of one step
   const double steps = std::floor(share * flops / teacher_flops(settings, data));
   const bool is_needless = steps < kMinClassSteps && data.annotations.mask_channels() == 0;
   settings.set_integer("teacher.steps", is_needless ? 0 : std::llround(std::clamp(steps, 1., kMaxTeacherSteps)));
@@ -166,15 +175,22 @@ void check_supported(const Settings& settings, const Problem& problem) {
          problem.image.text(), kMaxAutoSide);
 }
 
-/// Sets how often a run reports. An evaluation costs as much as a few iterations.
+/// Sets the defaults of how often a run evaluates, writes samples and logs, and makes evaluations cheap: one then costs
+/// as much as a few iterations.
 void choose_intervals(Settings& settings, const Problem& problem) {
-  const int64_t unit = algorithm_of(settings).iterates_over_epochs ? 1 : algorithm_of(settings).takes_turns ? 10 : 100;
-  const int64_t tenth = (iterations_of(settings) + 10 * unit - 1) / (10 * unit) * unit;
-  set_default(settings, "run.evaluate_every", tenth);
-  set_default(settings, "run.sample_every", tenth);
-  set_default(settings, "run.log_every", problem.pixels() > 64 * 64 ? (unit + 4) / 5 : unit);
-  set_default(settings, "eval.samples", problem.pixels() > 64 * 64 ? 200 : 500);
-  set_default(settings, "eval.extractor", "random");  // Training one takes about as long as the GAN.
+  // Intervals are rounded up to a multiple of `unit` iterations, which is smaller where an iteration has many steps.
+  int64_t unit = 100;
+  if (algorithm_of(settings).iterates_over_epochs)
+    unit = 1;
+  else if (algorithm_of(settings).takes_turns)
+    unit = 10;
+  const int64_t tenth_of_run = (iterations_of(settings) + 10 * unit - 1) / (10 * unit) * unit;
+  const bool is_slow = problem.pixels() > 64 * 64;
+  set_default(settings, "run.evaluate_every", tenth_of_run);
+  set_default(settings, "run.sample_every", tenth_of_run);
+  set_default(settings, "run.log_every", is_slow ? (unit + 4) / 5 : unit);
+  set_default(settings, "eval.samples", is_slow ? 200 : 500);
+  set_default(settings, "eval.extractor", "random");  // Training an extractor takes about as long as the GAN.
   set_default(settings, "eval.extended", false);
 }
 
@@ -186,13 +202,15 @@ std::string auto_rules::select_recipe(const Settings& settings, const DataShape&
   return is_open(settings, "generator") && inherited_r3gan_width(settings) > 0 ? "r3gan" : "images";
 }
 
-// 10 TFLOP take about three minutes on two cores. Larger images get more: 23 for 64 x 64, and 91 for 256 x 256. Very
-// small datasets get less, because longer training would only memorize them.
+// Images of 28 x 28 pixels get 10 TFLOP, which take about three minutes on two CPU cores. The budget grows with the
+// side of the images: 23 TFLOP for 64 x 64 pixels, and 91 TFLOP for 256 x 256. Datasets of fewer than 500 images get
+// less, because longer training would only memorize them.
 double auto_rules::default_tflop(const DataShape& data) {
   if (data.sample.flat()) return 0.1;
   const double pixels = std::max(kMnistPixels, static_cast<double>(data.sample.height * data.sample.width));
-  const double share = data.annotations.mask_channels() > 0 ? 1 - kMaskTeacherShare : 1;  // Masks cost the GAN nothing.
-  return std::round(10 * std::sqrt(pixels / kMnistPixels) / share *
+  // The teacher for masks gets its FLOPs on top, so that the GAN's budget stays the same.
+  const double gan_share = data.annotations.mask_channels() > 0 ? 1 - kMaskTeacherShare : 1;
+  return std::round(10 * std::sqrt(pixels / kMnistPixels) / gan_share *
                     std::clamp(static_cast<double>(data.count) / 500, 0.2, 1.0));
 }
 
@@ -201,18 +219,24 @@ void auto_rules::spend_budget(Settings& settings, const Problem& problem) {
   if (problem.teacher_share > 0) choose_teacher_steps(settings, problem, data, problem.teacher_share);
   if (config_of(settings).run.iterations.word != "auto") return;
   const FlopEstimate flops = run_flops(settings, data);
-  const double once = flops.once / 1e12, each = flops.per_iteration / 1e12;
-  if (once + each > problem.tflop) {
-    const double minutes = config_of(settings).run.minutes,
-                 enough = std::max(std::ceil(10 * (once + each * min_iterations(settings))) / 10, default_tflop(data));
+  const double startup_tflop = flops.once / 1e12;
+  const double iteration_tflop = flops.per_iteration / 1e12;
+  if (startup_tflop + iteration_tflop > problem.tflop) {
+    constexpr double kMinutesPerTflop = 0.3;  // on two CPU cores
+    const double minutes = config_of(settings).run.minutes;
+    const double enough = std::max(std::ceil(10 * (startup_tflop + iteration_tflop * min_iterations(settings))) / 10,
+                                   default_tflop(data));
     fail(ErrorCode::kUsage,
          "the budget is {:g} TFLOP, but one iteration takes {:.3g}; raise run.tflop to about {:g}, or --minutes to "
          "about {:g} ({})",
-         problem.tflop, once + each, enough, std::ceil(enough * (minutes > 0 ? minutes / problem.tflop : 0.3)),
+         problem.tflop, startup_tflop + iteration_tflop, enough,
+         std::ceil(enough * (minutes > 0 ? minutes / problem.tflop : kMinutesPerTflop)),
          minutes > 0 ? "on this machine" : "on two CPU cores");
   }
-  const double max = std::min(999'999'999., iteration_limit(settings, data));
-  settings.set_integer("run.iterations", std::llround(std::min(max, std::floor((problem.tflop - once) / each))));
+  const double max_iterations = std::min(999'999'999., iteration_limit(settings, data));
+  settings.set_integer(
+      "run.iterations",
+      std::llround(std::min(max_iterations, std::floor((problem.tflop - startup_tflop) / iteration_tflop))));
   settings.set(fmt::format("run.tflop={}", problem.tflop));
 }
 
@@ -233,18 +257,19 @@ Settings auto_config(Settings settings, const DataShape& data, const Hardware& h
   if (!needs_auto_config(settings)) return settings;
   if (!settings.is_set("algorithm.name") && is_open(settings, "discriminator") && prefers_cyclic(settings, data))
     settings = detail::with_algorithm(settings, "cyclic");
-  const RunConfig& given = config_of(settings);
-  const bool chooses_teacher = given.teacher.steps.word == "auto";
+  const RunConfig& config = config_of(settings);
+  const bool chooses_teacher = config.teacher.steps.word == "auto";
   const Problem problem{.data = data,
                         .hardware = hardware,
                         .image = data.sample,
-                        .classes = given.gan.conditional == "no" ? 0 : data.classes,
-                        .tflop = given.run.tflop > 0 ? given.run.tflop : default_tflop(data),
-                        .is_iid = data.workers.empty() && given.data.partition.kind == "iid",
+                        .classes = config.gan.conditional == "no" ? 0 : data.classes,
+                        .tflop = config.run.tflop > 0 ? config.run.tflop : default_tflop(data),
+                        .is_iid = data.workers.empty() && config.data.partition.kind == "iid",
                         .is_float = data.value_bytes > 1,
                         .has_attributes = !data.annotations.attributes.empty(),
                         .teacher_share = chooses_teacher ? teacher_share(settings, data) : 0};
   if (chooses_teacher) settings.set_integer("teacher.steps", 0);
+  // If the user has chosen both networks, only the length of the run is left to choose.
   if (!is_open(settings, "generator") && !is_open(settings, "discriminator")) {
     spend_budget(settings, problem);
     return settings;
@@ -258,7 +283,8 @@ Settings auto_config(Settings settings, const DataShape& data, const Hardware& h
 }
 
 std::vector<std::string> budget_warnings(const Settings& settings, const DataShape& data) {
-  constexpr int64_t kMinImages = 200, kMinPerClass = 10;
+  constexpr int64_t kMinImages = 200;
+  constexpr int64_t kMinPerClass = 10;
   std::vector<std::string> warnings;
   if (!data.annotations.mask_values.empty() && settings.raw("teacher.steps") == 0)
     warnings.push_back("teacher.steps is 0, so the data's masks are not used, and samples get none");
@@ -297,6 +323,7 @@ std::vector<std::string> budget_warnings(const Settings& settings, const DataSha
         "with only {} training images, the generator is likely to copy them; run `agon audit` before releasing samples",
         data.count));
   if (config_of(settings).gan.conditional == "no") return warnings;
+  // Warn about classes with very few images, counted over all workers.
   std::vector<int64_t> counts(data.classes);
   for (const std::vector<int64_t>& worker : worker_class_counts(settings, data))
     for (size_t y = 0; y < std::min(counts.size(), worker.size()); ++y) counts[y] += worker[y];

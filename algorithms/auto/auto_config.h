@@ -9,8 +9,8 @@ namespace agon {
 
 /// Describes the GPUs that auto_config() plans for. The default stands for CPUs.
 struct Hardware {
-  int64_t gpus = 0;           ///< one for each rank
-  DeviceProperties gpu = {};  ///< of rank 0
+  int64_t gpus = 0;           ///< number of GPUs, one for each rank; 0: CPUs
+  DeviceProperties gpu = {};  ///< the properties of rank 0's GPU
 };
 
 /// Returns `settings` with everything that was left open chosen for `data`. A pure function; keys that were set
@@ -25,15 +25,17 @@ struct Hardware {
 /// one iteration.
 Settings auto_config(Settings settings, const DataShape& data, const Hardware& hardware);
 
-/// Returns the largest budget for which the rules were measured on samples of this size.
+/// Returns the largest budget, in TFLOP, for which the automatic settings were tested on samples of this size.
 double measured_tflop(const DataShape& data);
-/// Returns how often the discriminators see each sample in a run with the result of auto_config().
+/// Returns the number of epochs of a run, that is, how often the discriminators see each training sample. `settings`
+/// must be the result of auto_config().
 double planned_epochs(const Settings& settings, const DataShape& data);
-/// Limits the epochs of small images without augmentation, and those that a GPU's default budget buys.
+/// The number of epochs above which the recipes add augmentation against memorization. The default budget of a GPU is
+/// also limited to this many epochs.
 inline constexpr double kManyEpochs = 500;
 
-/// Returns what to do if the data or the budget are too small for a useful result, one message each. Takes the result
-/// of auto_config().
+/// Returns warnings with advice, for example if the data or the budget are too small for a useful result. `settings`
+/// must be the result of auto_config().
 std::vector<std::string> budget_warnings(const Settings& settings, const DataShape& data);
 
 }  // namespace agon

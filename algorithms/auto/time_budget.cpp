@@ -41,7 +41,8 @@ Dataset blank_dataset(const DataShape& data, int64_t count) {
   return Dataset(std::move(contents));
 }
 
-/// Returns the mean seconds of a call of `run`, after `warmups` calls. Lazy penalties recur within a group of calls.
+/// Returns the mean seconds per call of `run`, timed for at least one second after `warmups` untimed calls. Calls are
+/// timed in groups of `group`, so that each group can include an iteration with a lazy gradient penalty.
 double mean_seconds(Device& device, int warmups, int group, const std::function<void()>& run) {
   constexpr double kSeconds = 1;
   for (int i = 0; i < warmups; ++i) run();
@@ -56,20 +57,22 @@ double mean_seconds(Device& device, int warmups, int group, const std::function<
   return time.seconds() / calls;
 }
 
-/// Returns the seconds of a step of the algorithm. The warmup builds plans; a GPU also autotunes and captures graphs.
+/// Returns the seconds of one training step of the algorithm. Untimed iterations come first, in which the execution
+/// plans are built, and a GPU also autotunes its kernels and captures graphs.
 double step_seconds(TrainContext& context) {
   const std::unique_ptr<Algorithm> algorithm = make_algorithm(context);
   const bool takes_turns = algorithm_of(context.settings()).takes_turns;
   const int group = takes_turns || algorithm_of(context.settings()).iterates_over_epochs ? 1 : 4;
-  const int warmups = context.device()->properties().is_gpu() ? (takes_turns ? 4 : 2) * group : 1;
-  return mean_seconds(*context.device(), warmups, group,
-                      [&] {
-                        context.world().next_iteration();
-                        algorithm->run_iteration();
-                        context.device()->flush();
-                        context.trace().finish(context.membership().alive());
-                      }) /
-         static_cast<double>(takes_turns ? context.gan().local_steps : 1);
+  int warmups = 1;
+  if (context.device()->properties().is_gpu()) warmups = (takes_turns ? 4 : 2) * group;
+  const auto run_iteration = [&] {
+    context.world().next_iteration();
+    algorithm->run_iteration();
+    context.device()->flush();
+    context.trace().finish(context.membership().alive());
+  };
+  const double iteration_seconds = mean_seconds(*context.device(), warmups, group, run_iteration);
+  return iteration_seconds / static_cast<double>(takes_turns ? context.gan().local_steps : 1);
 }
 
 /// Returns the seconds of one step of the workers' teachers.
@@ -79,10 +82,10 @@ double teacher_step_seconds(const TrainContext& context) {
   options.precision = context.gan().precision;
   BatchedModel model(context.device(), teacher.network, options);
   const Model student(model);
-  const TensorBuffer images(context.device(), options.replicas, teacher.batch, teacher.task.image),
-      masks(context.device(), options.replicas, teacher.batch, teacher.network->output());
+  const TensorBuffer images(context.device(), options.replicas, teacher.batch, teacher.task.image);
+  const TensorBuffer masks(context.device(), options.replicas, teacher.batch, teacher.network->output());
   const LabelBuffer labels(context.device(), options.replicas, teacher.batch);
-  return mean_seconds(*context.device(), 2, 1, [&] {
+  return mean_seconds(*context.device(), /*warmups=*/2, /*group=*/1, [&] {
     supervised_step(student, teacher.task, {images, labels, {}, masks}, {.seed = 1}, 0, teacher.steps);
   });
 }
@@ -93,11 +96,13 @@ double backbone_seconds(const TrainContext& context) {
   BatchedModel model(context.device(), gan.split->backbone,
                      {.replicas = gan.batch, .precision = gan.precision, .trains = false});
   const TensorBuffer samples(context.device(), gan.batch, 1, gan.sample());
-  return mean_seconds(*context.device(), 2, 4, [&] { model.forward(samples); }) / static_cast<double>(gan.batch);
+  return mean_seconds(*context.device(), /*warmups=*/2, /*group=*/4, [&] { model.forward(samples); }) /
+         static_cast<double>(gan.batch);
 }
 
-/// Returns the FLOP/s with which this process trains with the resolved `settings`. The iterations before the heads
-/// start, those after that, the cache of features and the teacher each have their own speed.
+/// Measures the FLOP/s with which this machine would train with the complete `settings`, on blank data. Four parts of
+/// a run differ in speed and are timed separately: the teacher, filling the cache of backbone features, and the steps
+/// before and after the feature discriminators start.
 double training_flops(Settings settings, const DataShape& data, int64_t gpus) {
   const auto iterations = static_cast<double>(iterations_of(settings));
   const double flops = auto_rules::run_flops(settings, data).total(iterations_of(settings));
@@ -116,7 +121,7 @@ double training_flops(Settings settings, const DataShape& data, int64_t gpus) {
     steps *= static_cast<double>(config_of(settings).algorithm.local_steps);
     settings.set_integer("algorithm.local_steps", 4);
   }
-  double seconds = 0, share = 1;  // of the steps that are not counted yet
+  double seconds = 0;
   settings.set_integer("run.iterations", 1'000'000);
   {
     const TrainContext context(settings, blank, local_communicator());
@@ -126,12 +131,15 @@ double training_flops(Settings settings, const DataShape& data, int64_t gpus) {
     if (gan.cached_bytes_per_sample() > 0) seconds += static_cast<double>(data.count) * backbone_seconds(context);
   }
   settings.set_integer("teacher.steps", 0);
+  // Time the steps before the feature discriminators start, and then, if the run has any, the steps with them.
+  double remaining_share = 1;  // fraction of the steps that `seconds` does not include yet
   for (const bool is_late : {false, true}) {
     TrainContext context(settings, blank, local_communicator());
-    const double own = is_late || !context.gan().split ? share : config_of(settings).discriminator.backbone_start;
-    if (own > 0) seconds += own * steps * step_seconds(context);
-    share -= own;
-    if (share <= 0) break;
+    const double phase_share =
+        is_late || !context.gan().split ? remaining_share : config_of(settings).discriminator.backbone_start;
+    if (phase_share > 0) seconds += phase_share * steps * step_seconds(context);
+    remaining_share -= phase_share;
+    if (remaining_share <= 0) break;
     settings.set("discriminator.backbone_start=0");
   }
   return efficiency * flops / seconds;
@@ -142,38 +150,43 @@ Settings minutes_to_tflop(Settings settings, const DataShape& data, const Hardwa
   const double seconds = 60 * config_of(settings).run.minutes;
   if (seconds == 0 || config_of(settings).run.tflop > 0) return settings;
   // The networks depend on the budget, and the speed on the networks, so measure again if the first guess changes them.
-  std::string measured;
+  std::string timed_configuration;
   for (int round = 0; round < (hardware.gpus > 0 ? 4 : 2); ++round) {
     const Settings resolved = auto_config(settings, data, hardware);
-    std::string kind = resolved.raw("teacher.steps") == 0 ? "" : "teacher";
+    std::string configuration = resolved.raw("teacher.steps") == 0 ? "" : "teacher";
     for (const char* key : {"generator.layers", "algorithm.batch_size", "gan.terms"})
-      kind += json_text(resolved.raw(key));
-    if (std::exchange(measured, kind) == kind) break;
+      configuration += json_text(resolved.raw(key));
+    if (std::exchange(timed_configuration, configuration) == configuration) break;
     settings.set(fmt::format("run.tflop={:.3g}", training_flops(resolved, data, hardware.gpus) * seconds / 1e12));
   }
   return settings;
 }
 
-/// Returns `settings` with the default budget of GPUs, if they have no budget and train an automatic GAN on images.
+/// Returns `settings` with the default budget for GPUs: the FLOPs that they compute in the minutes that two CPU cores
+/// need for their default budget. Changes nothing if there is a budget already, or unless an automatic generator
+/// trains on images.
 Settings with_gpu_budget(Settings settings, const DataShape& data, const Hardware& hardware) {
   constexpr double kMinutesPerTflop = 0.3;  // on two cores
   const RunConfig& config = config_of(settings);
-  if (config.run.iterations.word.empty() || config.run.tflop > 0 || config.run.minutes > 0 ||
-      config.generator.net != "auto" || data.sample.flat())
-    return settings;
-  const double on_cpus = config_of(auto_config(settings, data)).run.tflop;
-  settings.set(fmt::format("run.minutes={}", std::ceil(kMinutesPerTflop * on_cpus)));
+  const bool has_budget = config.run.iterations.word.empty() || config.run.tflop > 0 || config.run.minutes > 0;
+  if (has_budget || config.generator.net != "auto" || data.sample.flat()) return settings;
+  const double cpu_tflop = config_of(auto_config(settings, data)).run.tflop;
+  settings.set(fmt::format("run.minutes={}", std::ceil(kMinutesPerTflop * cpu_tflop)));
   settings = minutes_to_tflop(std::move(settings), data, hardware);
-  for (double tflop = std::min(config_of(settings).run.tflop, std::floor(measured_tflop(data)));;) {
+  // Stay within the tested budgets, and lower the budget until the run has at most kManyEpochs, but not below the
+  // CPUs'.
+  double tflop = std::min(config_of(settings).run.tflop, std::floor(measured_tflop(data)));
+  while (true) {
     settings.set(fmt::format("run.tflop={}", tflop));
     const double excess = planned_epochs(auto_config(settings, data, hardware), data) / kManyEpochs;
-    if (excess <= 1 || tflop <= on_cpus) return settings;
-    tflop = std::max(on_cpus, std::floor(tflop / std::max(excess, 1.2)));
+    if (excess <= 1 || tflop <= cpu_tflop) return settings;
+    tflop = std::max(cpu_tflop, std::floor(tflop / std::max(excess, 1.2)));
   }
 }
 
-/// Returns `data` with its aspect ratio, and with at most as many pixels as a square of `side` unless its shorter side
-/// would then call for another recipe.
+/// Returns `data` with its images shrunk to about `side` x `side` pixels in area, keeping the aspect ratio. The shorter
+/// side does not shrink below kMinLargeSide, where another recipe would apply, unless the longer one would then exceed
+/// kMaxAutoSide.
 DataShape shrunk(DataShape data, double side) {
   using namespace auto_rules;
   auto& [H, W, C] = data.sample;
@@ -183,39 +196,45 @@ DataShape shrunk(DataShape data, double side) {
   return data;
 }
 
-/// Implements size_for_budget().
+/// Implements size_for_budget(): halves the side of the images, from kMaxAutoSide on, until the budget is sufficient.
+/// Returns nothing if the images can keep their size.
 std::optional<SizeChoice> largest_size(const Settings& settings, const DataShape& data) {
   using namespace auto_rules;
   const RunConfig& config = config_of(settings);
   if (data.value_bytes > 1) return {};
-  // The limits were not measured for R3GAN, and inherited networks would lose their outer levels.
+  // Do not shrink for R3GAN, whose sufficient budget was not measured, or below the size of an initial generator, which
+  // would lose its finest levels.
   double smallest = select_recipe(settings, data) == "r3gan" ? kMaxAutoSide : kMinShrunkSide;
   if (const std::optional<GeneratorSpec> source = initial_generator(settings))
     smallest = std::max(smallest, std::sqrt(1. * source->sample.height * source->sample.width));
   else if (!(config.generator.init_from + config.discriminator.init_from).empty())
-    return {};  // Their size is unknown.
+    return {};  // The image size of these initial weights is unknown.
   if (shrunk(data, smallest).sample == data.sample) return {};
   const Settings timed = minutes_to_tflop(settings, shrunk(data, std::max(smallest, 2. * kMinShrunkSide)), {});
-  const double minutes = config.run.minutes, given = config_of(timed).run.tflop;
-  const auto budget = [&](const DataShape& one) { return given > 0 ? given : default_tflop(one); };
+  const double minutes = config.run.minutes;
+  const double user_tflop = config_of(timed).run.tflop;  // 0: the user has set no budget
+  const auto budget = [&](const DataShape& shape) { return user_tflop > 0 ? user_tflop : default_tflop(shape); };
   double side = kMaxAutoSide;
   while (side > smallest && budget(shrunk(data, side)) < sufficient_tflop(shrunk(data, side).sample)) side /= 2;
-  const Shape chosen = shrunk(data, std::max(side, smallest)).sample, largest = shrunk(data, kMaxAutoSide).sample;
+  const Shape chosen = shrunk(data, std::max(side, smallest)).sample;
+  const Shape largest = shrunk(data, kMaxAutoSide).sample;
   if (chosen == data.sample) return {};
-  const auto text = [](const Shape& one) { return fmt::format("{} x {}", one.height, one.width); };
+  const auto text = [](const Shape& shape) { return fmt::format("{} x {}", shape.height, shape.width); };
   const double needed = sufficient_tflop(largest);
-  std::string more = fmt::format("--set run.tflop={:.0f}", std::ceil(needed));
+  std::string advice = fmt::format("--set run.tflop={:.0f}", std::ceil(needed));
   if (minutes > 0)  // Larger images than the timed ones have fewer FLOP/s.
-    more += fmt::format(" in place of --minutes, for {:.0f} minutes or more", std::ceil(minutes * needed / given));
+    advice +=
+        fmt::format(" in place of --minutes, for {:.0f} minutes or more", std::ceil(minutes * needed / user_tflop));
   return SizeChoice{
       chosen.height == chosen.width ? std::to_string(chosen.height) : fmt::format("{}x{}", chosen.height, chosen.width),
       fmt::format("the images shrink from {} to {} pixels, {}; --size chooses another size", text(data.sample),
                   text(chosen),
                   chosen == largest ? "the most that automatic networks take"
-                                    : fmt::format("to suit the budget; {} would take {}", text(largest), more))};
+                                    : fmt::format("to suit the budget; {} would take {}", text(largest), advice))};
 }
 
-/// Implements complete_settings(). A deterministic GPU gets the settings of CPUs.
+/// Implements complete_settings(). Rank 0 inspects its device and fixes the budget, and all ranks then derive the same
+/// settings from both. A GPU in deterministic mode gets the settings for CPUs. Collective.
 Settings complete_for_device(Settings settings, const DataShape& data, Communicator& processes) {
   Hardware hardware;
   if (processes.rank() == 0) {

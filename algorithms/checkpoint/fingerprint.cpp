@@ -21,6 +21,7 @@ namespace {
 /// ...}.
 using FingerprintField = std::vector<std::string>;
 
+/// Splits `text` at every occurrence of `separator`, like Python's str.split().
 std::vector<std::string> split_at(const std::string& text, const std::string& separator) {
   std::vector<std::string> pieces;
   size_t begin = 0;
@@ -32,9 +33,10 @@ std::vector<std::string> split_at(const std::string& text, const std::string& se
   return pieces;
 }
 
-/// Splits a fingerprint into algorithm, workers, batch size, seed, generator, discriminator and data. A program has
-/// its parts in place of the two networks.
+/// Splits a fingerprint into its fields: algorithm, workers, batch size, seed, generator, discriminator and data. For a
+/// Program, its declared models, loaders and buffers take the place of the two networks.
 std::vector<FingerprintField> fingerprint_fields(const std::string& fingerprint) {
+  // "; " separates both the sections and the layers within one. A section is recognized by its first word.
   std::vector<FingerprintField> sections;
   for (const std::string& piece : split_at(fingerprint, "; ")) {
     if (sections.empty() || piece.starts_with("generator ") || piece.starts_with("discriminator ") ||
@@ -42,6 +44,7 @@ std::vector<FingerprintField> fingerprint_fields(const std::string& fingerprint)
       sections.emplace_back();
     sections.back().push_back(piece);
   }
+  // The first section, "md-gan with 10 workers, batch 10, seed 1", holds four fields.
   std::vector<FingerprintField> fields;
   for (const std::string& half : split_at(sections.front().front(), " with "))
     for (const std::string& item : split_at(half, ", ")) fields.push_back({item});
@@ -79,7 +82,7 @@ std::string run_fingerprint(const Settings& settings, const TrainContext& contex
 }
 
 bool is_resumable(const std::string& stored, const std::string& current) {
-  constexpr size_t kBatch = 2;
+  constexpr size_t kBatch = 2;  // index of the batch size among the fields
   std::vector<FingerprintField> before = fingerprint_fields(stored);
   const std::vector<FingerprintField> now = fingerprint_fields(current);
   if (before.size() > kBatch) before[kBatch] = now.at(kBatch);

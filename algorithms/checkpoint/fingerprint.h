@@ -21,7 +21,7 @@ bool is_resumable(const std::string& stored, const std::string& current);
 /// names the first layer that differs.
 std::string fingerprint_difference(const std::string& stored, const std::string& current);
 
-/// Returns what to do, beginning with ". ", if two fingerprints differ in their data; otherwise nothing.
+/// Returns advice to append to an error message if two fingerprints differ in their data, and "" otherwise.
 std::string changed_data_advice(const std::string& stored, const std::string& current);
 
 /// Throws Error(kData) unless this rank has rank 0's `fingerprint`. Collective: every rank must call it.

@@ -41,7 +41,8 @@ std::vector<BatchedModel*> models_named(TrainContext& context, const std::string
   return models;
 }
 
-/// Returns their network. Throws Error(kUsage) unless a program has exactly one of that name.
+/// Returns the network of the models that models_named() returns. Throws Error(kUsage) if a Program has no network
+/// called `name`, or several different ones.
 const Network& network_named(TrainContext& context, const std::string& name) {
   const GanConfig& gan = context.gan();
   if (!gan.is_program) return name == "generator" ? *gan.generator.network : *gan.discriminator;
@@ -84,9 +85,11 @@ struct WeightsFile {
   std::string prefix;
 };
 
-/// Opens what `NETWORK.init_from` names: RUN, FILE or FILE:PREFIX.
+/// Opens the weights that the key `network`.init_from names: a run folder, FILE or FILE:PREFIX. In a run folder, a
+/// discriminator is read from the newest checkpoint. Throws Error(kData) if there is no suitable file.
 WeightsFile open_weights(const Settings& settings, const std::string& network) {
-  std::string path = config_of(settings).model(network).init_from, prefix;
+  std::string path = config_of(settings).model(network).init_from;
+  std::string prefix;
   if (const size_t colon = path.rfind(':'); colon != path.npos && !fs::exists(path)) {
     prefix = path.substr(colon + 1);
     path.resize(colon);
@@ -122,10 +125,12 @@ WeightsFile open_weights(const Settings& settings, const std::string& network) {
   return {file, prefix};
 }
 
-/// Returns the first replica of `network` in a checkpoint, or of its average if the algorithm keeps one.
+/// Returns the weights of the first replica of `network` in a checkpoint, or of its average (EMA or FedAvg) if the
+/// checkpoint has one. Throws Error(kData) if it has neither.
 StateDict read_replica(const SafetensorsFile& checkpoint, const Network& network) {
   const std::string& name = network.name();
-  // A distributed run spreads its workers over parts. Those of sites are not on this machine.
+  // A distributed run stores its workers' models in one file ("part") per process. Take the first part that is on this
+  // machine.
   std::vector<SafetensorsFile> files;
   if (checkpoint.kind() == FileKind::kCheckpoint)
     for (const nlohmann::json& part : checkpoint.metadata_json("description").value("parts", nlohmann::json::array())) {
@@ -137,6 +142,7 @@ StateDict read_replica(const SafetensorsFile& checkpoint, const Network& network
     }
   files.push_back(checkpoint);
   const std::string average = name == "generator" ? "average" : "average discriminator";
+  // Try the names under which algorithms register their models, averages first.
   for (const std::string& model : {"average of " + name + "s", average, name, name + "s", name + "s at rest"})
     for (const SafetensorsFile& file : files) {
       const SafeTensor* const weights = file.find(model + ".weights");
@@ -158,35 +164,35 @@ StateDict read_replica(const SafetensorsFile& checkpoint, const Network& network
        checkpoint.path(), name);
 }
 
-/// Reads a network from a checkpoint. The run folder around it describes its layers and classes; outside a run folder,
-/// it must have the layers of `own`.
-StateDict read_checkpoint_weights(const SafetensorsFile& checkpoint, const Network& own) try {
+/// Reads the weights for `target` from a checkpoint. The run folder around the checkpoint describes the saved layers
+/// and classes. Outside a run folder, the saved network must have the layers of `target`.
+StateDict read_checkpoint_weights(const SafetensorsFile& checkpoint, const Network& target) try {
   const Folder run(fs::absolute(checkpoint.path()).parent_path().parent_path());
   GeneratorSpec spec;
   std::shared_ptr<const Network> saved;
   if (run.has("config.toml") && run.has("generator.safetensors")) {
     spec = Generator::open(open_device("cpu", 1), run / "generator.safetensors", /*with_teacher=*/false).spec();
     saved = spec.network;
-    if (own.name() == "discriminator") {
-      const nlohmann::json keys = parse_toml(run.read("config.toml"), run / "config.toml").at(own.name());
+    if (target.name() == "discriminator") {
+      const nlohmann::json keys = parse_toml(run.read("config.toml"), run / "config.toml").at(target.name());
       const nlohmann::json layers = keys.at("layers").empty()
                                         ? parse_json(architecture(keys.at("net").get<std::string>()).discriminator)
                                         : keys.at("layers");
       std::vector<Network::Input> inputs{{"input", spec.network->output()}};
       if (spec.condition()) inputs.push_back({"condition", *spec.condition()});
-      saved = std::make_shared<Network>(own.name(), inputs, parse_layers(layers, own.name(), 1 + spec.classes),
+      saved = std::make_shared<Network>(target.name(), inputs, parse_layers(layers, target.name(), 1 + spec.classes),
                                         NetworkOptions{.find_model = find_model});
     }
   }
-  const Network& network = saved ? *saved : own;
+  const Network& network = saved ? *saved : target;
   const std::string layers = network.fingerprint();  // The values of frozen layers do not matter here.
-  if (checkpoint.metadata(checkpoint_format::kFingerprint)
-          .find(fmt::format("; {} {}; ", network.name(), layers.substr(0, layers.find("; frozen ")))) ==
-      std::string::npos)
+  const std::string expected_text =
+      fmt::format("; {} {}; ", network.name(), layers.substr(0, layers.find("; frozen ")));
+  if (checkpoint.metadata(checkpoint_format::kFingerprint).find(expected_text) == std::string::npos)
     fail(ErrorCode::kData,
          "cannot tell the layers of the {} in {}; expected the checkpoint in its run folder, with config.toml and "
          "generator.safetensors",
-         own.name(), checkpoint.path());
+         target.name(), checkpoint.path());
   StateDict dict = read_replica(checkpoint, network);
   dict.class_names = spec.class_names;
   dict.network = saved;
@@ -196,11 +202,13 @@ StateDict read_checkpoint_weights(const SafetensorsFile& checkpoint, const Netwo
   fail(ErrorCode::kData, "{} or its run's config.toml is damaged ({})", checkpoint.path(), error.what());
 }
 
-/// Reads the initial weights of `network`. Logs the warnings that a generator's file records, and adds to `warnings`.
+/// Reads the initial weights of `network`. If a generator's file records warnings about its training data, logs them
+/// and adds them to `warnings`.
 StateDict read_weights(const Settings& settings, const Network& network, WarningKinds& warnings) {
   auto [file, prefix] = open_weights(settings, network.name());
   if (file.is_checkpoint()) return read_checkpoint_weights(file, network);
   file.verify();
+  // Of a mixture of generators, take the member with the largest weight.
   const nlohmann::json mixture = try_parse_json(file.metadata("mixture"));
   if (prefix.empty() && mixture.is_array() && std::ranges::all_of(mixture, &nlohmann::json::is_number))
     prefix = fmt::format("members.{}", std::max_element(mixture.begin(), mixture.end()) - mixture.begin());
@@ -240,13 +248,14 @@ void broadcast_floats(Communicator& processes, std::span<float> values) {
   }
 }
 
-/// Copies `values` [P + S] into every replica of `model`, which keeps its own initial value wherever they are NaN.
+/// Copies `values`, the parameters followed by the state (buffers), into every replica of `model`. Where a value is
+/// NaN, the replica keeps its initial value.
 void copy_to_replicas(std::span<const float> values, BatchedModel& model) {
   const auto is_missing = [](float value) { return std::isnan(value); };
-  const auto merged = [&](std::vector<float> own, std::span<const float> loaded) {
-    for (size_t i = 0; i < own.size(); ++i)
-      if (!is_missing(loaded[i])) own[i] = loaded[i];
-    return own;
+  const auto merged = [&](std::vector<float> initial, std::span<const float> loaded) {
+    for (size_t i = 0; i < initial.size(); ++i)
+      if (!is_missing(loaded[i])) initial[i] = loaded[i];
+    return initial;
   };
   for (int64_t r = 0; r < model.replicas(); ++r)
     model.set_replica(r, merged(model.replica_weights(r), values),
@@ -284,11 +293,11 @@ const std::map<std::string, LoadedWeights>& PretrainedWeights::load() {
 void PretrainedWeights::apply() {
   load();
   Communicator& processes = context_.world().processes();
-  int64_t given = 0;  // One bit per network. Only rank 0's settings count.
-  for (const int i : {0, 1}) given |= int64_t{loaded_.contains(kNetworkNames[i])} << i;
-  given = processes.broadcast(given);
+  int64_t loaded_bits = 0;  // Bit i is set if rank 0 has loaded weights for kNetworkNames[i].
+  for (const int i : {0, 1}) loaded_bits |= int64_t{loaded_.contains(kNetworkNames[i])} << i;
+  loaded_bits = processes.broadcast(loaded_bits);
   for (const int i : {0, 1}) {
-    if (!(given >> i & 1)) continue;
+    if (!((loaded_bits >> i) & 1)) continue;
     const Network& network = network_named(context_, kNetworkNames[i]);
     const std::vector<BatchedModel*> models = models_named(context_, kNetworkNames[i]);
     LoadedWeights& loaded = loaded_[network.name()];

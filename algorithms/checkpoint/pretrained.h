@@ -21,7 +21,7 @@ void check_weight_files(const Settings& settings);
 std::optional<GeneratorSpec> initial_generator(const Settings& settings);
 
 /// Initializes a run's networks from the run folders, checkpoints or state_dicts that the init_from keys name.
-/// Those of a program must fit exactly.
+/// The built-in algorithms load the layers that match. The weights for a Program must match its networks exactly.
 class PretrainedWeights {
  public:
   /// Reads nothing yet. `context` must outlive this object.
@@ -33,7 +33,7 @@ class PretrainedWeights {
   /// Copies the weights into every replica, and logs what was not loaded. Other ranks receive only the networks that
   /// workers have. Collective: every rank must call it.
   void apply();
-  /// Returns the warnings about the data of the initial generator. Rank 0 only, after load().
+  /// Returns the warnings that the initial generator's file records about its training data. Rank 0 only, after load().
   const WarningKinds& data_warnings() const { return data_warnings_; }
 
  private:

@@ -23,7 +23,7 @@ std::string fallback_generator(const std::string& path) {
   if (run.has("failure.txt")) return run.has(kDivergedFile) ? best : "";
   const nlohmann::json summary = read_json_file(run / "summary.json");
   if (!summary.contains("/best/iteration"_json_pointer)) return "";
-  // Other failures do not suggest that an earlier generator is better.
+  // Fall back only if the final generator has collapsed or diverged, and the best one is from an earlier iteration.
   if (summary.value("has_degraded", nlohmann::json()) != true) return "";
   return summary["best"]["iteration"] < summary.value("iterations", nlohmann::json()) ? best : "";
 }
@@ -35,6 +35,7 @@ void check_formats(const std::string& folder) {
     files.push_back(Folder(folder) / name);
   std::error_code ignored;
   for (const std::string& file : Folder(checkpoint_folder(folder)).list("")) files.push_back(file);
+  // Opening a file throws RefusedFile if this build must not replace it. The contents are not needed.
   for (const fs::path& file : files) try {
       if (!fs::is_regular_file(file, ignored)) continue;
       if (file.extension() == ".toml") parse_toml(read_text(file), file);
@@ -53,7 +54,8 @@ std::string generator_file(const std::string& path) {
   if (std::string best = fallback_generator(path); !best.empty()) return best;
   for (const char* name : {"generator.safetensors", "model.safetensors"})  // of a run, and of a model folder
     if (Folder(path).has(name)) return Folder(path) / name;
-  std::vector<std::string> models;  // of a program, which names them
+  // A Program names its model files itself, so look for the only one.
+  std::vector<std::string> models;
   for (const std::string& file : Folder(path).list(".safetensors"))
     if (const FileKind kind = SafetensorsFile::open(file).kind();
         (kind == FileKind::kGenerator || kind == FileKind::kModel) && !file.ends_with(kBestGeneratorFile))

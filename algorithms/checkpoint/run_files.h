@@ -11,17 +11,19 @@ constexpr const char* kBestGeneratorFile = "generator-best.safetensors";
 constexpr const char* kDivergedFile = ".diverged";
 /// Names the file in which a process keeps its status, for `agon status`.
 constexpr const char* kStatusFile = "status.json";
-/// Names the file that a process locks while it keeps kStatusFile.
+/// Names the file that a process locks for as long as it keeps updating kStatusFile.
 constexpr const char* kStatusLockFile = "status.lock";
 
 /// Returns the file of a run's best generator if the run has since collapsed or diverged, and "" otherwise.
 std::string fallback_generator(const std::string& path);
 
 /// Returns the generator file of the run folder `path`, or `path` itself if it is a file. Prefers fallback_generator().
-/// That of a program may have any name. Throws Error(kData) if there is no such file, and Error(kUsage) for several.
+/// In the run folder of a Program, returns its only model file. Throws Error(kData) if there is no such file, and
+/// Error(kUsage) if there are several.
 std::string generator_file(const std::string& path);
 
-/// Throws RefusedFile if the `folder` of a run, a site or a model has a file that this build must not replace.
+/// Throws RefusedFile if the `folder` of a run, a site or a model has a file whose format this build must not
+/// overwrite, such as one from a newer version.
 void check_formats(const std::string& folder);
 
 }  // namespace agon

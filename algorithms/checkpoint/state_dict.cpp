@@ -32,6 +32,7 @@ std::string letters_of(std::string_view name) {
 /// Returns the network that a key such as "module.netG.main.0.weight" belongs to: "generator", "ema", "discriminator",
 /// or "" if the key does not say.
 std::string owner_of(std::string_view key) {
+  // Look at the key's components in turn, skipping wrappers such as "module" or "state_dict".
   for (size_t dot; (dot = key.find('.')) != key.npos; key.remove_prefix(dot + 1)) {
     std::string word = letters_of(key.substr(0, dot));
     if (word.empty()) break;
@@ -52,19 +53,22 @@ std::string owner_of(std::string_view key) {
 
 /// Describes an input of a linear layer, which is a column of its weight.
 struct InputColumn {
-  std::string
-      name;         ///< empty for an ordinary feature, such as the latent vector's; else what was concatenated to these
-  double mean = 0;  ///< of its values, if known
+  /// Says what the input is, such as "the attribute age". Empty for an ordinary feature, such as one of the latent
+  /// vector.
+  std::string name;
+  double mean = 0;  ///< mean value of the input, if known
 };
 
 /// Holds the tensors of one torch.nn.Module without children.
 struct TorchModule {
   std::string path;                                  ///< "main.0"
   std::map<std::string, const TorchArray*> tensors;  ///< by "weight", "bias", "u", "v", "running_mean", ...
-  int64_t first_class_row = -1;  ///< the row of class 0: 0 in embeddings, 1 in the discriminator's head; -1: no classes
-  bool is_matrix = false;        ///< a dense layer or a convolution
-  bool is_factor = false;        ///< an embedding that multiplies its input
-  std::vector<InputColumn> columns = {};  ///< of a linear layer of a known network
+  /// The weight's row for class 0: 0 in an embedding, 1 in a discriminator's last layer, and -1 without rows for
+  /// classes.
+  int64_t first_class_row = -1;
+  bool is_matrix = false;                 ///< a dense layer or a convolution
+  bool is_factor = false;                 ///< an embedding that multiplies its input
+  std::vector<InputColumn> columns = {};  ///< the inputs, if this is a linear layer of a known network
 
   const TorchArray* find(const std::string& name) const { return tensors.contains(name) ? tensors.at(name) : nullptr; }
   /// Returns the tensor whose shape identifies the module, or null.
@@ -78,8 +82,8 @@ int64_t ordinary_inputs(const TorchModule& module) {
   return module.columns.empty() ? row_size(*module.main()) : std::ranges::count(module.columns, "", &InputColumn::name);
 }
 
-/// Adds `array` to the module that its name belongs to, and returns that module. Both implementations of PyTorch's
-/// spectral_norm get the same names.
+/// Adds `array` to the module that its name belongs to, creating it if necessary, and returns that module. The tensors
+/// of all implementations of spectral normalization are stored under the same names: "weight", "u" and "v".
 TorchModule& add_to_module(std::vector<TorchModule>& modules, const TorchArray& array) {
   static const std::pair<std::string, std::string> kAliases[] = {{"parametrizations.weight.original", "weight"},
                                                                  {"weight_orig", "weight"},
@@ -111,15 +115,17 @@ TorchModule* module_of(std::vector<TorchModule>& modules, const Network::Node& n
   return found == modules.end() ? nullptr : &*found;
 }
 
-/// Describes the features of a `value` of `network`, whose tensors are in `modules`.
+/// Returns one InputColumn for each element of the intermediate result number `value` of `network`. Follows
+/// concatenations back to find out which elements are attributes, one-hot workers or a class embedding. `modules` holds
+/// the network's tensors.
 std::vector<InputColumn> columns_of(const Network& network, size_t value, const GeneratorSpec& spec,
                                     std::vector<TorchModule>& modules) {
-  const Network::Value& own = network.values()[value];
+  const Network::Value& result = network.values()[value];
   std::vector<InputColumn> columns;
   if (value < network.inputs()) {
-    if (own.name == "condition")
-      for (const AnnotationInfo::Attribute& one : spec.annotations.attributes)
-        columns.push_back({"the attribute " + one.name, one.normalize(one.mean)});
+    if (result.name == "condition")
+      for (const AnnotationInfo::Attribute& attribute : spec.annotations.attributes)
+        columns.push_back({"the attribute " + attribute.name, attribute.normalize(attribute.mean)});
   } else if (const Network::Node& node = *network.producer(value); node.traits.computes == Computes::kWorkerOneHot) {
     for (int64_t n = 0; n < node.out.channels; ++n) columns.push_back({fmt::format("worker {}", n)});
   } else if (node.in.flat() && node.out.flat() &&
@@ -129,19 +135,23 @@ std::vector<InputColumn> columns_of(const Network& network, size_t value, const 
       for (const InputColumn& column : columns_of(network, node.inputs[i], spec, modules))
         columns.push_back(has_ordinary && column.name.empty() ? InputColumn{"further features"} : column);
     }
+    // A concatenation with parameters appends a class embedding [classes, size]. Its mean is taken over the classes.
     const TorchModule* embedding = node.parameters.empty() ? nullptr : module_of(modules, node, node.parameters[0]);
     const int64_t size = node.parameters.empty() ? 0 : node.out.channels - node.in.channels;
     columns.insert(columns.end(), size, {fmt::format("a class embedding of size {}", size)});
-    for (int64_t i = 0, count = embedding ? std::ssize(embedding->main()->values) : 0; i < count; ++i)
+    const int64_t count = embedding ? std::ssize(embedding->main()->values) : 0;
+    for (int64_t i = 0; i < count; ++i)
       columns[columns.size() - size + i % size].mean += double{embedding->main()->values[i]} * size / count;
   }
-  columns.resize(own.shape.size());
+  columns.resize(result.shape.size());
   return columns;
 }
 
-/// Sets what the `modules` of `network` are for.
+/// Fills in is_matrix, is_factor, first_class_row and columns of the `modules`, from the layers of `network` that they
+/// belong to.
 void describe_modules(std::vector<TorchModule>& modules, const Network& network, const GeneratorSpec& spec) {
   TorchModule* last = nullptr;
+  // An output layer of the discriminator has one row for real/fake, followed by one for each class.
   const auto mark_head = [&](TorchModule* module) {
     if (network.name() == "discriminator" && module && module->is_matrix &&
         module->main()->shape.front() == 1 + spec.classes)
@@ -154,8 +164,8 @@ void describe_modules(std::vector<TorchModule>& modules, const Network& network,
       last = module;
       module->is_matrix = parameter.role == Parameter::Role::kWeight;
       module->is_factor = node.traits.computes == Computes::kProduct;
-      if (!module->is_matrix && parameter.dims.size() == 2 && !parameter.flat)  // also in conditional batch norm
-        module->first_class_row = 0;
+      // A table [classes, features] is an embedding, as in conditional batch norm.
+      if (!module->is_matrix && parameter.dims.size() == 2 && !parameter.flat) module->first_class_row = 0;
       if (node.traits.is(LayerGeometry::Kind::kDense) && node.in.flat() &&
           row_size(*module->main()) == node.in.channels)
         module->columns = columns_of(network, node.inputs[0], spec, modules);
@@ -216,7 +226,7 @@ bool may_be_head(const TorchModule& source, const std::vector<TorchModule>& sour
   return source.first_class_row == 1 || std::none_of(&source + 1, sources.data() + sources.size(), follows);
 }
 
-/// Returns the `targets` without a pair that could swap weights with `target`, including itself.
+/// Returns the `targets` that are not paired yet and have the same shape as `target`, including `target` itself.
 ModuleList targets_like(const TorchModule& target, const std::vector<TorchModule>& targets, const ModulePairs& pairs,
                         bool other_classes) {
   ModuleList alike;
@@ -239,7 +249,9 @@ ModuleList sources_for(const TorchModule& target, const std::vector<TorchModule>
   return candidates;
 }
 
-/// Picks the candidate at the position that `target` has in `alike`, or else the only one with its name, or else null.
+/// Selects the source module for `target` among the `candidates` of a fitting shape. `alike` lists the targets of that
+/// shape. With `by_order`, equally many candidates in one numbered sequence are assigned in order. Otherwise, returns
+/// the only candidate with the name of `target`, or null.
 const TorchModule* choose_source(const TorchModule& target, const ModuleList& alike, ModuleList candidates,
                                  bool by_order) {
   if (candidates.empty()) return nullptr;
@@ -275,10 +287,12 @@ ModulePairs pair_modules(const std::vector<TorchModule>& targets, const std::vec
 /// in reverse.
 bool keeps_order(const ModulePairs& pairs) {
   std::map<std::string, const TorchModule*> previous;
-  for (const auto& [target, source] : pairs)
-    if (const TorchModule* before = std::exchange(previous[letters_of(source->path)], source);
-        before && before > source)
-      return false;
+  for (const auto& [target, source] : pairs) {
+    const TorchModule*& last_in_sequence = previous[letters_of(source->path)];
+    // The sources are elements of one sorted vector, so their addresses give their order.
+    if (last_in_sequence && last_in_sequence > source) return false;
+    last_in_sequence = source;
+  }
   return true;
 }
 
@@ -293,8 +307,12 @@ double spectral_norm_of(const TorchArray& W, std::span<const float> u, std::span
     inner /= W.shape[dim];
     if (W.shape[dim] != std::ssize(u) || u.size() * v.size() != W.values.size()) continue;
     double sum = 0;
-    for (size_t i = 0; i < W.values.size(); ++i)
-      sum += double{u[i / inner % u.size()]} * W.values[i] * v[i / inner / u.size() * inner + i % inner];
+    for (size_t i = 0; i < W.values.size(); ++i) {
+      // View W as a matrix whose rows run along `dim`, and whose columns run along all other dimensions.
+      const size_t row = i / inner % u.size();
+      const size_t column = i / inner / u.size() * inner + i % inner;
+      sum += double{u[row]} * W.values[i] * v[column];
+    }
     if (std::abs(sum) > std::abs(sigma)) sigma = sum;
   }
   return sigma;
@@ -339,25 +357,29 @@ std::string format_some(std::vector<std::string> items) {
 
 /// Holds the weight and the bias of a linear layer, rearranged for the inputs of another.
 struct Rearranged {
-  TorchArray weight, bias;
+  TorchArray weight;
+  TorchArray bias;
   std::vector<bool> is_new;  ///< for each column; empty if the inputs are the same
 };
 
-/// Gives each input of `target` its weights in `source`, or 0, and adds the mean effect of the others to the bias.
-/// Appends a sentence to `warnings` for what is new or gone.
+/// Rearranges the columns of the linear layer `source` for the inputs of `target`, matching them by name. A new input
+/// gets the weight 0. An input that `target` lacks is folded into the bias at its mean value. Appends a warning about
+/// each of the two cases. Returns an empty result if both layers have the same inputs.
 Rearranged rearrange(const TorchModule& source, const TorchModule& target, std::vector<std::string>& warnings) {
   const TorchArray& W = *source.main();
-  const int64_t rows = W.shape[0], from = row_size(W), to = std::ssize(target.columns);
-  std::vector<InputColumn> own = source.columns;
-  if (to == 0 || (own.empty() && from == to) ||
-      std::ranges::equal(own, target.columns, {}, &InputColumn::name, &InputColumn::name))
+  const int64_t rows = W.shape[0];
+  const int64_t source_width = row_size(W);
+  const int64_t target_width = std::ssize(target.columns);
+  std::vector<InputColumn> source_columns = source.columns;
+  if (target_width == 0 || (source_columns.empty() && source_width == target_width) ||
+      std::ranges::equal(source_columns, target.columns, {}, &InputColumn::name, &InputColumn::name))
     return {};
-  own.resize(from);
+  source_columns.resize(source_width);
   std::multimap<std::string, int64_t> unused;  // Columns of one name stay in their order.
-  for (int64_t j = 0; j < from; ++j) unused.emplace(own[j].name, j);
-  Rearranged result{.weight = {W.name, {rows, to}, std::vector<float>(rows * to)}};
+  for (int64_t j = 0; j < source_width; ++j) unused.emplace(source_columns[j].name, j);
+  Rearranged result{.weight = {W.name, {rows, target_width}, std::vector<float>(rows * target_width)}};
   std::set<std::string> added, removed;
-  for (int64_t j = 0; j < to; ++j) {
+  for (int64_t j = 0; j < target_width; ++j) {
     const std::string& name = target.columns[j].name;
     const auto found = unused.lower_bound(name);
     result.is_new.push_back(found == unused.end() || found->first != name);
@@ -365,14 +387,15 @@ Rearranged rearrange(const TorchModule& source, const TorchModule& target, std::
       added.insert(name.empty() ? "further features" : name);
       continue;
     }
-    for (int64_t i = 0; i < rows; ++i) result.weight.values[i * to + j] = W.values[i * from + found->second];
+    for (int64_t i = 0; i < rows; ++i)
+      result.weight.values[i * target_width + j] = W.values[i * source_width + found->second];
     unused.erase(found);
   }
   if (const TorchArray* bias = source.find("bias"); bias && std::ssize(bias->values) == rows) result.bias = *bias;
   for (const auto& [name, j] : unused) {
     removed.insert(name.empty() ? "further features" : name);
     for (int64_t i = 0; i < std::ssize(result.bias.values); ++i)
-      result.bias.values[i] += static_cast<float>(own[j].mean * W.values[i * from + j]);
+      result.bias.values[i] += static_cast<float>(source_columns[j].mean * W.values[i * source_width + j]);
   }
   if (!added.empty())
     warnings.push_back(fmt::format("new inputs of {}, whose weights start at 0: {}", target.main()->name,
@@ -391,7 +414,8 @@ std::string format_tensors(const std::vector<TorchArray>& arrays, const std::set
   return items.empty() ? "" : format_some(std::move(items));
 }
 
-/// Returns the network's state_dict with, in place of each value, the bits of its index in LoadedWeights::values.
+/// Returns the network's state_dict, with each value replaced by its index in LoadedWeights::values, bit-cast to float.
+/// This tells where each element of PyTorch's layout is stored in agon's.
 std::vector<TorchArray> index_arrays(const Network& network) {
   std::vector<float> indices(network.parameters() + network.state());
   for (uint32_t i = 0; i < indices.size(); ++i) indices[i] = std::bit_cast<float>(i);
@@ -405,7 +429,7 @@ struct TensorCopy {
   int64_t first_class_row;          ///< see TorchModule
   std::vector<int64_t> rows = {0};  ///< the row of `from` for each row of `to`, or -1; without classes, all is one row
   std::vector<bool> is_new_column = {};  ///< empty if the inputs are the same
-  double divisor = 0;                    ///< of the values; 0: none
+  double divisor = 0;                    ///< divides the copied values; 0: no division
 };
 
 /// Copies the modules of a state dict into LoadedWeights, and records what it has copied and what is new.
@@ -413,7 +437,7 @@ struct ModuleCopier {
   const StateDict& source;
   const GeneratorSpec& spec;
   LoadedWeights& loaded;
-  std::set<const TorchArray*> done = {};  ///< on both sides
+  std::set<const TorchArray*> done = {};  ///< tensors of the file and of the network that were copied
   std::set<int64_t> new_classes = {};
   std::vector<uint32_t> zeros = {};  ///< indices of new weights that would change what the network computes
 
@@ -488,10 +512,12 @@ struct ModuleCopier {
   }
 };
 
-/// Adds warnings about the `new_classes`, and about the tensors of either side that are not `done`.
+/// Adds warnings to `loaded` about the `new_classes`, and about the tensors of the network (`arrays`) and of the file
+/// (`source`) that were not copied, which are those missing from `done`.
 void warn_of_leftovers(const std::vector<TorchArray>& arrays, const StateDict& source, const GeneratorSpec& spec,
                        std::set<const TorchArray*> done, const std::set<int64_t>& new_classes, LoadedWeights& loaded) {
-  for (const std::vector<TorchArray>* side : {&arrays, &source.tensors})  // Statistics of each worker are made anew.
+  // Per-worker running statistics are always computed anew, so they get no warning.
+  for (const std::vector<TorchArray>* side : {&arrays, &source.tensors})
     for (const TorchArray& array : *side)
       if (array.name.ends_with("running_count") ||
           (array.name.find("running_") != std::string::npos && array.shape.size() == 2))
@@ -510,13 +536,17 @@ void warn_of_leftovers(const std::vector<TorchArray>& arrays, const StateDict& s
 StateDict read_state_dict(const SafetensorsFile& file, const std::string& network, const std::string& prefix) {
   std::set<std::string> owners;
   for (const SafeTensor& tensor : file.tensors()) owners.insert(owner_of(tensor.name));
-  const std::string owner = network == "generator" && owners.contains("ema") ? "ema"
-                            : owners.contains(network)                       ? network
-                                                                             : "";
+  // Without a prefix, read the generator's EMA, or else the network by its name, or else the tensors without an owner.
+  std::string owner;
+  if (network == "generator" && owners.contains("ema"))
+    owner = "ema";
+  else if (owners.contains(network))
+    owner = network;
   StateDict dict{.origin = file.path(), .class_names = file.names("class_names")};
   const std::string start = prefix.ends_with('.') ? prefix : prefix + ".";
   for (const SafeTensor& tensor : file.tensors()) {
-    if (prefix.empty() ? owner_of(tensor.name) != owner : !tensor.name.starts_with(start)) continue;
+    const bool is_selected = prefix.empty() ? owner_of(tensor.name) == owner : tensor.name.starts_with(start);
+    if (!is_selected) continue;
     if (tensor.name.ends_with("num_batches_tracked")) continue;  // Unused, because BatchNorm's momentum is constant.
     dict.tensors.push_back({tensor.name.substr(prefix.empty() ? 0 : start.size()), tensor.shape, tensor.floats()});
   }
@@ -553,8 +583,9 @@ LoadedWeights load_state_dict(const StateDict& source, const Network& network, c
                                    [](float value) { return !std::isnan(value); });
   loaded.summary = fmt::format("loaded {} of {} parameters from {}", count, network.parameters(), source.origin);
   for (const uint32_t index : copier.zeros) loaded.values[index] = 0;
+  // A multiplicative embedding that the file lacks starts at 1, because the later layers were trained without it.
   for (const TorchModule& target : targets)
-    if (target.is_factor && !pairs.contains(&target))  // The layers after it have learned without it.
+    if (target.is_factor && !pairs.contains(&target))
       for (const float index : target.main()->values) loaded.values[std::bit_cast<uint32_t>(index)] = 1;
   warn_of_leftovers(arrays, source, spec, copier.done, copier.new_classes, loaded);
   return loaded;

@@ -14,13 +14,13 @@ struct StateDict {
   std::string origin;                           ///< where the tensors come from, for messages
   std::vector<TorchArray> tensors;              ///< in any order; `values` is empty unless the tensor holds floats
   std::vector<std::string> class_names;         ///< empty if unknown
-  std::shared_ptr<const Network> network = {};  ///< that the tensors belong to; null if unknown
+  std::shared_ptr<const Network> network = {};  ///< the network that the tensors belong to; null if unknown
   GeneratorSpec spec = {};  ///< with `network`: the generator of its run, for the classes and attributes
 };
 
 /// Holds what load_state_dict() has loaded.
 struct LoadedWeights {
-  std::vector<float> values;          ///< [P + S], weights and then state; NaN where nothing was loaded
+  std::vector<float> values;          ///< all parameters, followed by the state (buffers); NaN where nothing was loaded
   std::string summary;                ///< the origin, and how many parameters were loaded
   std::vector<std::string> warnings;  ///< what was not loaded, and what was changed
 };

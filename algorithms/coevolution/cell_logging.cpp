@@ -10,15 +10,16 @@ namespace agon {
 std::vector<CellMetrics> gather_cell_metrics(const World& world, const Population& generators,
                                              const Population& discriminators,
                                              const std::vector<GeneratorMixture>& mixtures) {
-  constexpr int64_t kPerCell = 4;
-  constexpr double kAbsent = std::numeric_limits<double>::max();  // the screening would hold a NaN against the cell
+  constexpr int64_t kPerCell = 4;  // two losses and two learning rates
+  // Is sent in place of a NaN or an infinity, which the server's validation of messages would blame on the cell.
+  constexpr double kAbsent = std::numeric_limits<double>::max();
   const std::vector<int64_t>& local = world.membership().local_workers();
-  const std::vector<float> rates_u = generators.members().batched().optimizer().learning_rates();
-  const std::vector<float> rates_v = discriminators.members().batched().optimizer().learning_rates();
+  const std::vector<float> generator_rates = generators.members().batched().optimizer().learning_rates();
+  const std::vector<float> discriminator_rates = discriminators.members().batched().optimizer().learning_rates();
   std::vector<double> values;  // [cell][kPerCell]
   for (size_t r = 0; r < local.size(); ++r)
-    for (const double value :
-         {generators.loss_of(local[r]), discriminators.loss_of(local[r]), double{rates_u[r]}, double{rates_v[r]}})
+    for (const double value : {generators.loss_of(local[r]), discriminators.loss_of(local[r]),
+                               double{generator_rates[r]}, double{discriminator_rates[r]}})
       values.push_back(std::isfinite(value) ? value : kAbsent);
   values = collectives::all_gather(world, std::move(values), kPerCell, {"cell metrics", -kAbsent, kAbsent, kAbsent});
 
@@ -29,7 +30,13 @@ std::vector<CellMetrics> gather_cell_metrics(const World& world, const Populatio
       if (!std::isfinite(sent) || sent == kAbsent) return std::nullopt;
       return sent;
     };
-    cells.push_back({mixture.holder, value(0), value(1), value(2), value(3), {}, mixture.weights});
+    cells.push_back({.cell = mixture.holder,
+                     .loss_generator = value(0),
+                     .loss_discriminator = value(1),
+                     .learning_rate_generator = value(2),
+                     .learning_rate_discriminator = value(3),
+                     .mixture_members = {},
+                     .mixture_weights = mixture.weights});
     for (const int64_t member : mixture.members)
       cells.back().mixture_members.push_back(world.membership().owners()[member]);
   }

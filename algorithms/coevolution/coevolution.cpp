@@ -13,7 +13,8 @@ Torus::Torus(int64_t cells) {
 }
 
 std::vector<int64_t> Torus::neighborhood(int64_t cell, const std::vector<int64_t>& alive, bool transposed) const {
-  int64_t row = cell / columns_, column = cell % columns_;
+  int64_t row = cell / columns_;
+  int64_t column = cell % columns_;
   if (transposed) std::swap(row, column);
   const auto at = [&](int64_t r, int64_t c) { return (r + rows_) % rows_ * columns_ + (c + columns_) % columns_; };
   std::vector<int64_t> members{cell};
@@ -49,18 +50,20 @@ std::vector<double> mutated_weights(const std::vector<double>& weights, double s
 GeneratorMixture with_members(const GeneratorMixture& mixture, const std::vector<int64_t>& members) {
   if (members == mixture.members) return mixture;
   GeneratorMixture changed{members, std::vector<double>(members.size(), -1.0), mixture.holder};
-  double kept = 0, remaining = 0;
+  // A weight of -1 marks a new member until its weight is known.
+  double kept_weight = 0;
+  double kept_members = 0;
   for (size_t i = 0; i < members.size(); ++i)
     for (size_t j = 0; j < mixture.members.size(); ++j)
       if (members[i] == mixture.members[j]) {
         changed.weights[i] = mixture.weights[j];
-        kept += mixture.weights[j];
-        ++remaining;
+        kept_weight += mixture.weights[j];
+        ++kept_members;
       }
-  const double new_weight = kept > 0 ? kept / remaining : 1.0;
+  const double new_weight = kept_weight > 0 ? kept_weight / kept_members : 1.0;
   double total = 0;
   for (double& w : changed.weights) {
-    if (w < 0 || kept == 0) w = new_weight;
+    if (w < 0 || kept_weight == 0) w = new_weight;
     total += w;
   }
   for (double& w : changed.weights) w /= total;

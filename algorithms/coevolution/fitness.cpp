@@ -8,12 +8,16 @@
 
 namespace agon {
 
-/// Points to the device's loss sums of `candidates` against `opponents` in every cell.
+/// Points to the loss sums on the device, of `candidates` networks against `opponents` networks in each of N cells.
 struct FitnessEvaluator::Sums {
-  int64_t candidates, opponents;
-  float *u, *v;      // [candidates][opponents][N]
-  float* v_real;     // [candidates][N]
-  float* discarded;  // [N]
+  int64_t candidates;
+  int64_t opponents;
+  float* u;          // [candidates][opponents][N]: the generators' losses
+  float* v;          // [candidates][opponents][N]: the discriminators' losses on generated samples
+  float* v_real;     // [candidates][N]: the discriminators' losses on real samples
+  float* discarded;  // [N]: receives losses that are not needed
+
+  /// Returns the number of sums per cell.
   static int64_t count(int64_t candidates, int64_t opponents) { return 2 * candidates * opponents + candidates + 1; }
 };
 
@@ -39,7 +43,8 @@ FitnessEvaluator::FitnessEvaluator(TrainContext& context, const LipizzanerOption
 
 Model FitnessEvaluator::add_opponents(const char* name, std::shared_ptr<const Network> network, ModelOptions options,
                                       bool differentiable) {
-  options.trains = false, options.differentiable = differentiable;
+  options.trains = false;
+  options.differentiable = differentiable;
   return context_.add_model(name, std::move(network), options, Place::kWorkers, world_.membership().local_workers(),
                             StateRegistry::Lifetime::kIteration);
 }
@@ -47,7 +52,7 @@ Model FitnessEvaluator::add_opponents(const char* name, std::shared_ptr<const Ne
 void FitnessEvaluator::begin_epoch(int64_t batches) {
   const Membership& workers = world_.membership();
   neighborhoods_ = workers.replicas_of(options_.neighborhoods(workers.alive()));
-  now_ = static_cast<uint64_t>(world_.iteration()) << 24;
+  now_ = static_cast<uint64_t>(world_.iteration()) << 24;  // leaves 2^24 ticks for each epoch
   tick_.set(std::span<const uint64_t>(&now_, 1));
   const auto before_first = static_cast<uint64_t>(world_.iteration() * batches - 1);
   batch_number_.set(std::span<const uint64_t>(&before_first, 1));
@@ -117,23 +122,26 @@ void FitnessEvaluator::loss(ops::GanRole role, const Tensor& logits, const Label
   run(op);
 }
 
-/// Accumulates the losses of u and of v on algorithm.fitness_batches generated batches, each from fresh noise.
+/// Adds the losses of the generators `u` and the discriminators `v` to `sums_u` and `sums_v` [N], over
+/// algorithm.fitness_batches generated batches.
 void FitnessEvaluator::accumulate_fake_losses(BatchedModel& u, BatchedModel& v, float* sums_u, float* sums_v) {
-  for (int64_t s = 0; s < options_.fitness_batches; ++s, advance_tick()) {
+  for (int64_t s = 0; s < options_.fitness_batches; ++s) {
     const Batch fake = generate(u);
     const Tensor logits = discriminate(v, fake);
     loss(ops::GanRole::kGenerator, logits, fake.y, sums_u);
     loss(ops::GanRole::kFake, logits, fake.y, sums_v);
+    advance_tick();
   }
 }
 
-/// Accumulates the loss of v on this iteration's real sample S.
+/// Adds the losses of the discriminators `v` to `sums` [N], over this iteration's S batches of real samples.
 void FitnessEvaluator::accumulate_real_losses(BatchedModel& v, float* sums) {
   const auto S = static_cast<uint32_t>(options_.fitness_batches);
   const Batch real = real_.view(cells());
-  for (uint32_t s = 0; s < S; ++s, advance_tick()) {
+  for (uint32_t s = 0; s < S; ++s) {
     context_.shards().sample(data_key(RandomStream::kAlgorithm, s), S, real);
     loss(ops::GanRole::kReal, discriminate(v, real), real.y, sums);
+    advance_tick();
   }
 }
 
@@ -153,13 +161,22 @@ void FitnessEvaluator::load_opponents(const BatchedModel& members, int64_t posit
 FitnessEvaluator::Sums FitnessEvaluator::zeroed_sums(int64_t candidates, int64_t opponents) {
   const int64_t N = cells();
   run(ops::Fill{1, Sums::count(candidates, opponents) * N, {sums_.data(), 0}, 0.f});
-  float *u = sums_.data(), *v = u + candidates * opponents * N, *real = v + candidates * opponents * N;
-  return {candidates, opponents, u, v, real, real + candidates * N};
+  float* const u = sums_.data();
+  float* const v = u + candidates * opponents * N;
+  float* const real = v + candidates * opponents * N;
+  return {.candidates = candidates,
+          .opponents = opponents,
+          .u = u,
+          .v = v,
+          .v_real = real,
+          .discarded = real + candidates * N};
 }
 
 FitnessEvaluator::Fitness FitnessEvaluator::evaluate_neighborhoods(const BatchedModel& generators,
                                                                    const BatchedModel& discriminators) {
-  const int64_t n = largest_neighborhood(), N = cells();
+  const int64_t n = largest_neighborhood();
+  const int64_t N = cells();
+  // All N cells evaluate their generator i against their discriminator j at once.
   const Sums sums = zeroed_sums(n, n);
   for (int64_t j = 0; j < n; ++j) {
     load_opponents(discriminators, j, opponent_v_.batched());
@@ -176,9 +193,11 @@ FitnessEvaluator::Fitness FitnessEvaluator::evaluate_neighborhoods(const Batched
 FitnessEvaluator::Fitness FitnessEvaluator::evaluate_pairs(BatchedModel& u, BatchedModel& v,
                                                            const BatchedModel& generators,
                                                            const BatchedModel& discriminators) {
-  const int64_t n = largest_neighborhood(), N = cells();
+  const int64_t n = largest_neighborhood();
+  const int64_t N = cells();
   const Sums sums = zeroed_sums(1, n);
   accumulate_real_losses(v, sums.v_real);
+  // Each cell's trained generator u meets its neighbor k's discriminator, and its discriminator v that one's generator.
   for (int64_t k = 0; k < n; ++k) {
     load_opponents(discriminators, k, opponent_v_.batched());
     load_opponents(generators, k, opponent_u_.batched());
@@ -188,17 +207,21 @@ FitnessEvaluator::Fitness FitnessEvaluator::evaluate_pairs(BatchedModel& u, Batc
   return fitness(sums);
 }
 
-/// Returns the mean losses over each cell's actual opponents, ignoring the padding.
+/// Converts `sums` to mean losses over each cell's opponents. Ignores the padding of small neighborhoods.
 FitnessEvaluator::Fitness FitnessEvaluator::fitness(const Sums& sums) const {
-  const std::vector<float> all = sums_.host();
-  const auto sum = [&](const float* block, size_t i) { return all[static_cast<size_t>(block - sums_.data()) + i]; };
-  const auto N = static_cast<size_t>(cells()), width = static_cast<size_t>(sums.opponents) * N;
+  const std::vector<float> host_sums = sums_.host();
+  const auto sum = [&](const float* block, size_t i) {
+    return host_sums[static_cast<size_t>(block - sums_.data()) + i];
+  };
+  const auto N = static_cast<size_t>(cells());
+  const size_t width = static_cast<size_t>(sums.opponents) * N;  // sums per candidate
   const double batches = static_cast<double>(options_.fitness_batches);
   Fitness result{Losses(N), Losses(N)};
   for (size_t r = 0; r < N; ++r) {
     const size_t opponents = neighborhoods_[r].size();
     for (size_t i = 0; i < std::min(opponents, static_cast<size_t>(sums.candidates)); ++i) {
-      double sum_u = 0, sum_v = 0;
+      double sum_u = 0;
+      double sum_v = 0;
       for (size_t k = 0; k < opponents; ++k) {
         sum_u += sum(sums.u, i * width + k * N + r);
         sum_v += sum(sums.v, i * width + k * N + r);

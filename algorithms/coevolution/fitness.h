@@ -14,12 +14,12 @@ namespace agon {
 enum class Draw : uint32_t { kTournamentG, kTournamentD, kMixture, kLoss, kRatesG, kRatesD };
 
 /// Evaluates generators against discriminators for all N local cells at once; gan.loss is their fitness
-/// (Schmiedlechner et al. 2018), without penalties and heads. An epoch has many forward passes, so random numbers are
-/// keyed by a tick counter instead of the iteration.
+/// (Schmiedlechner et al. 2018), without penalties and feature discriminators. An epoch has many forward passes, so
+/// random numbers are keyed by a tick counter instead of the iteration.
 class FitnessEvaluator {
  public:
-  /// Allocates the opponents and buffers. Throws Error(kUsage) unless Objective::pointwise_loss() exists, and for
-  /// tensors as conditions and gan.burn_in.
+  /// Allocates the opponents and buffers. Throws Error(kUsage) if gan.loss is not a loss of each sample's logit (see
+  /// Objective::pointwise_loss()), or if the run has attributes, gan.condition_channels or gan.burn_in.
   FitnessEvaluator(TrainContext& context, const LipizzanerOptions& options);
 
   /// Starts an epoch of `batches` training batches per cell.
@@ -38,7 +38,7 @@ class FitnessEvaluator {
   /// Returns the keys of the discriminators' pass at the current tick, and of the current batch.
   KeySource discriminator_keys() const;
 
-  /// Returns the current tick.
+  /// Returns the current tick, the counter from which the random keys of a forward pass are derived.
   uint64_t now() const { return now_; }
   /// Advances the tick, so that the next pass draws fresh random numbers.
   void advance_tick();
@@ -102,7 +102,7 @@ class FitnessEvaluator {
   Buffer<uint64_t> tick_;          // [1]
   /// [1] batches since the start of the run. Counted on the device, so that every batch runs the same operations.
   Buffer<uint64_t> batch_number_;
-  Buffer<uint32_t> first_cell_;  // [N] zeros
+  Buffer<uint32_t> first_cell_;  // [N] zeros, which give every cell the random keys of cell 0
   uint64_t now_ = 0;
   Neighbors neighborhoods_;  // of each local cell, as replicas of the members
 };

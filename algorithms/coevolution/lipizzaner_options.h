@@ -80,12 +80,13 @@ struct LipizzanerOptions : LipizzanerKeys {
 
   /// Returns the neighborhood of each alive cell as indices into `alive`; neighborhood r starts with r itself.
   Neighbors neighborhoods(const std::vector<int64_t>& alive) const {
-    Neighbors all;
+    Neighbors result;
     for (int64_t cell : alive) {
-      all.push_back(torus.neighborhood(cell, alive, reference_impl));
-      for (int64_t& member : all.back()) member = std::lower_bound(alive.begin(), alive.end(), member) - alive.begin();
+      result.push_back(torus.neighborhood(cell, alive, reference_impl));
+      for (int64_t& member : result.back())
+        member = std::lower_bound(alive.begin(), alive.end(), member) - alive.begin();
     }
-    return all;
+    return result;
   }
 
   /// Returns the size of the largest neighborhood, to which batched fitness evaluation pads all others.

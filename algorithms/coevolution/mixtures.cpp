@@ -38,16 +38,19 @@ void Mixtures::evolve(uint64_t tick, const std::function<HostRandom(int64_t r)>&
   samples = collectives::all_gather(world_, std::move(samples), blank.count * blank.width,
                                     {"sample features", -kMaxFeature, kMaxFeature, 0.f});
 
+  // Each cell evolves its own mixture, and all cells then share the new weights.
   constexpr int64_t kWidth = std::tuple_size_v<Weights>;
   std::vector<double> weights;  // [cell][kWidth]
   for (int64_t r = 0; r < std::ssize(local); ++r)
     std::ranges::copy(evolved(mixture_of(local[r]), samples, draws(r)), std::back_inserter(weights));
   weights = collectives::all_gather(world_, std::move(weights), kWidth, {"mixture weights", 0.0, 1.0, 0.0});
   for (int64_t cell : world_.membership().alive()) {
-    GeneratorMixture& now = by_cell_[cell] = mixture_of(cell);
+    by_cell_[cell] = mixture_of(cell);
+    GeneratorMixture& mixture = by_cell_[cell];
     const auto sent = weights.begin() + kWidth * world_.membership().owner_index(cell);
-    if (std::abs(std::accumulate(sent, sent + std::ssize(now.weights), 0.0) - 1) < 1e-9)  // unless they were dropped
-      std::copy_n(sent, now.weights.size(), now.weights.begin());
+    // Weights that were dropped as invalid arrive as zeros. The mixture then keeps its previous weights.
+    const bool sums_to_one = std::abs(std::accumulate(sent, sent + std::ssize(mixture.weights), 0.0) - 1) < 1e-9;
+    if (sums_to_one) std::copy_n(sent, mixture.weights.size(), mixture.weights.begin());
   }
 }
 
@@ -59,9 +62,9 @@ Mixtures::Weights Mixtures::evolved(const GeneratorMixture& parent, const std::v
   child.weights = mutated_weights(parent.weights, options_.mixture_sigma, random);
   const auto distance = [&](const GeneratorMixture& mixture) {
     Evaluator::Features rows = evaluator_->empty_features();
-    const std::vector<size_t> from = sampled_members(mixture, rows.count, random);
+    const std::vector<size_t> member_of_sample = sampled_members(mixture, rows.count, random);
     for (int64_t i = 0; i < rows.count; ++i) {
-      const int64_t source = world_.membership().owner_index(mixture.members[from[i]]);
+      const int64_t source = world_.membership().owner_index(mixture.members[member_of_sample[i]]);
       const auto begin = samples.begin() + (source * rows.count + i) * rows.width;
       rows.values.insert(rows.values.end(), begin, begin + rows.width);
     }

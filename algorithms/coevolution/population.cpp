@@ -17,6 +17,8 @@ Population::Population(TrainContext& context, const LipizzanerOptions& options,
       selected_(context.add_model("trained " + kind_.name, kind_.network, kind_.options, Place::kWorkers,
                                   world_.membership().local_workers(), StateRegistry::Lifetime::kIteration)) {}
 
+/// Creates the members: one replica for each local cell, followed by copies ("halo replicas") of the neighbors that
+/// are in other processes.
 Model Population::add_members(TrainContext& context) const {
   std::vector<int64_t> cells = world_.membership().local_workers();
   for (const int64_t neighbor : world_.membership().halo_workers(options_.neighborhoods(world_.membership().alive())))
@@ -68,7 +70,8 @@ std::vector<int64_t> Population::replace(const FitnessEvaluator::Losses& members
   std::vector<int64_t> successors;
   losses_.clear();
   for (size_t cell = 0; cell < members.size(); ++cell) {
-    const bool better = members[cell].size() == 1 || selected[cell].front() < members[cell].front();
+    const bool has_no_neighbors = members[cell].size() == 1;
+    const bool better = has_no_neighbors || selected[cell].front() < members[cell].front();
     successors.push_back(better ? static_cast<int64_t>(cell) : kKeepMember);
     losses_[world_.membership().local_workers()[cell]] = (better ? selected : members)[cell].front();
   }

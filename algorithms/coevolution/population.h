@@ -26,7 +26,7 @@ class Population {
   Population(TrainContext& context, const LipizzanerOptions& options, const FitnessEvaluator& fitness_evaluator,
              Kind kind);
 
-  /// Returns the local cells' members. Halo replicas of neighbors in other processes are stored after them.
+  /// Returns the local cells' members. Copies of the neighbors in other processes ("halo replicas") follow them.
   const Model& members() const { return members_; }
   /// Returns the N models that the local cells train.
   const Model& selected() const { return selected_; }
@@ -41,7 +41,7 @@ class Population {
   const Model& prepare_step();
   /// Replaces each member by the trained model if that has a lower loss. A cell without neighbors always replaces it,
   /// and so trains a plain GAN.
-  /// Returns what it has passed to copy_replicas(): each local cell's index if it was replaced, and else -1.
+  /// Returns the successors: for each local cell, its own index if its member was replaced, and -1 otherwise.
   std::vector<int64_t> replace(const FitnessEvaluator::Losses& members, const FitnessEvaluator::Losses& selected);
   /// Returns the loss of the member of local `cell` at the last replace(), or NaN if the cell was not part of it.
   double loss_of(int64_t cell) const;
@@ -69,11 +69,11 @@ class EpochEma {
 
   /// Returns the averages of the local cells' members, or without an EMA the members.
   const Model& generators() const { return of_members_ ? *of_members_ : generators_.members(); }
-  /// Starts from Population::selected().
+  /// Restarts the averages from the weights of Population::selected().
   void begin_epoch();
-  /// Follows the generators' `step`, counted from 1 over all epochs.
+  /// Updates the averages after generator step number `step`, counted from 1 over all epochs.
   void update(int64_t step);
-  /// Follows Population::replace(), which has returned `successors`.
+  /// Keeps this epoch's averages for the cells whose member was replaced. `successors` is from Population::replace().
   void replace(const std::vector<int64_t>& successors);
 
  private:

@@ -33,10 +33,10 @@ DataSource data_of(const Settings& settings, int64_t count = 200) {
 Settings small_run(const std::string& toml, const Assignments& overrides, const Assignments& trial = {}) {
   const Settings named = resolve_settings(toml, "agon check", overrides);
   const AlgorithmKind& kind = algorithm_of(named);
-  Assignments all = kind.check_overrides;
-  all.insert(all.end(), trial.begin(), trial.end());
-  all.insert(all.end(), overrides.begin(), overrides.end());
-  return resolve_settings(toml, "agon check", all);
+  Assignments assignments = kind.check_overrides;
+  assignments.insert(assignments.end(), trial.begin(), trial.end());
+  assignments.insert(assignments.end(), overrides.begin(), overrides.end());
+  return resolve_settings(toml, "agon check", assignments);
 }
 
 /// Returns the overrides that make the algorithm's periodic actions happen within a few iterations.
@@ -70,6 +70,8 @@ int64_t period_of(const Settings& settings) { return period_of(settings, data_of
 
 /// Maps the name of each registered piece of state to its hash.
 using StateHashes = std::map<std::string, uint64_t>;
+/// Returns a hash of everything that a checkpoint must restore: each model with its optimizer, the per-worker buffers,
+/// the other registered values, and the cost trace.
 StateHashes hash_state(TrainContext& context) {
   StateHashes parts;
   const auto add = [&](const std::string& name, const float* values, int64_t count) {
@@ -110,19 +112,22 @@ std::string differing_names(const StateHashes& a, const StateHashes& b) {
 
 // ---- Agreement with the plan ----------------------------------------------------------------------------------------
 
+/// Checks that the traffic, simulated time, FLOPs and memory of a real run equal the prediction of plan(). Returns ""
+/// if they do, and otherwise a message for the algorithm's author.
 std::string check_plan(const Settings& settings, const DataSource& data) {
+  // plan() skips iterations that look identical. In a long run, that must not change its result.
   Settings longer = settings;
   constexpr int64_t kMany = 10 * kLongestPeriod + 1;
   longer.set_integer("run.iterations", kMany);
   const json skipping = plan(longer, shape_of(data));
-  const json whole = plan(longer, shape_of(data), /*every_iteration=*/true);
-  if (skipping["traffic"]["total"] != whole["traffic"]["total"] && !skipping.contains("estimated"))
+  const json complete = plan(longer, shape_of(data), /*every_iteration=*/true);
+  if (skipping["traffic"]["total"] != complete["traffic"]["total"] && !skipping.contains("estimated"))
     return fmt::format(
         "agon plan predicts that {} iterations send {}, but they send {}; the plan skips iterations that look "
         "identical, so use world.every(K) for an action every K iterations, and call trace().mark_change_at(K) "
         "before "
         "a change at iteration K",
-        kMany, json_text(skipping["traffic"]["total"]), json_text(whole["traffic"]["total"]));
+        kMany, json_text(skipping["traffic"]["total"]), json_text(complete["traffic"]["total"]));
   const json planned = plan(settings, shape_of(data));
   Trainer trainer(settings, data);
   const Summary summary = trainer.fit();
@@ -143,11 +148,11 @@ std::string check_plan(const Settings& settings, const DataSource& data) {
     if (planned["flops"][name] != count)
       return fmt::format("a run computes {} FLOPs ({}), but the plan says {}{}", json_text(count), name,
                          json_text(planned["flops"][name]), why);
-  const BatchedModel::Memory held = trainer.context().state().memory();
-  for (const auto& [name, bytes] : {std::pair{"weights", held.weights},
-                                    {"gradients", held.gradients},
-                                    {"moments", held.moments},
-                                    {"activations", held.activations}})
+  const BatchedModel::Memory allocated = trainer.context().state().memory();
+  for (const auto& [name, bytes] : {std::pair{"weights", allocated.weights},
+                                    {"gradients", allocated.gradients},
+                                    {"moments", allocated.moments},
+                                    {"activations", allocated.activations}})
     if (planned["memory"][name] != bytes)
       return fmt::format(
           "a run allocates {} bytes of {}, but the plan says {}; create all models in the algorithm's constructor",
@@ -163,12 +168,13 @@ StateHashes state_after(const Settings& settings, const DataSource& data) {
   return hash_state(trainer.context());
 }
 
+/// Checks that runs with 2 and 3 threads end in the same state as a run with one. Returns "" or an error message.
 std::string check_threads(const Settings& settings, const DataSource& data) {
-  const StateHashes one = state_after(settings, data);
+  const StateHashes single_threaded = state_after(settings, data);
   for (const int64_t threads : {2, 3}) {
-    Settings more = settings;
-    more.set_integer("run.threads", threads);
-    if (const std::string parts = differing_names(one, state_after(more, data)); !parts.empty())
+    Settings threaded = settings;
+    threaded.set_integer("run.threads", threads);
+    if (const std::string parts = differing_names(single_threaded, state_after(threaded, data)); !parts.empty())
       return fmt::format(
           "the results with {} threads and with one differ in {}; use only the operations of kernels/ops.h, which are "
           "deterministic, and random numbers from rng()",
@@ -182,21 +188,26 @@ struct ModelHasher : Observer {
   explicit ModelHasher(Trainer& trainer) : trainer(trainer) {}
   void on_log(const LogRecord& record) override {
     const World& world = trainer.context().world();
-    for (const auto& [name, model] : trainer.context().state().models())
+    const bool is_last_iteration = record.iteration >= record.iterations;
+    if (!is_last_iteration) return;
+    for (const auto& [name, model] : trainer.context().state().models()) {
+      if (model->on_server()) continue;
       for (const int64_t worker : world.membership().owners()) {
-        if (record.iteration < record.iterations || model->on_server()) break;
         const GeneratorWeights weights = fetch_model(world, *model, worker);
         if (world.is_server()) hashes.push_back(weights_hash(weights));
       }
+    }
   }
   Trainer& trainer;
   std::vector<std::string> hashes;
 };
 
+/// Checks that runs with several processes give the same weights, traffic and simulated time as a run with one.
+/// Returns "" or an error message.
 std::string check_processes(const Settings& base, const DataSource& data) {
   Settings settings = base;
   settings.set_text("run.device", "cpu");  // The ranks are threads here, which cannot share a GPU.
-  std::vector<std::string> models_of_one;
+  std::vector<std::string> models_of_single;
   const auto run = [&](const std::shared_ptr<Communicator>& ranks, std::vector<std::string>& hashes) {
     Trainer trainer(settings, data, ranks);
     const auto models = std::make_shared<ModelHasher>(trainer);
@@ -205,7 +216,7 @@ std::string check_processes(const Settings& base, const DataSource& data) {
     if (trainer.context().world().is_server()) hashes = models->hashes;
     return summary;
   };
-  const Summary one = run(local_communicator(), models_of_one);
+  const Summary single = run(local_communicator(), models_of_single);
   const int64_t workers = config_of(settings).world.workers;
   for (const int64_t processes : {workers / 2 + 1, workers + 1}) {
     Summary several;
@@ -218,16 +229,20 @@ std::string check_processes(const Settings& base, const DataSource& data) {
     } catch (const Error& error) {
       return fmt::format("with {} processes: {}", processes, error.what());
     }
-    const char* what = several.weights_hash != one.weights_hash                   ? "the generator's weights"
-                       : models != models_of_one                                  ? "the workers' weights"
-                       : several.comm_stats.entries() != one.comm_stats.entries() ? "the traffic"
-                       : several.seconds_simulated != one.seconds_simulated       ? "the simulated time"
-                                                                                  : nullptr;
-    if (what)
+    const char* difference = nullptr;
+    if (several.weights_hash != single.weights_hash)
+      difference = "the generator's weights";
+    else if (models != models_of_single)
+      difference = "the workers' weights";
+    else if (several.comm_stats.entries() != single.comm_stats.entries())
+      difference = "the traffic";
+    else if (several.seconds_simulated != single.seconds_simulated)
+      difference = "the simulated time";
+    if (difference)
       return fmt::format(
           "the results with {} processes and with one differ in {}; a process holds only the models of its own "
           "workers, workers().local_workers(), so all data between participants must go through the World",
-          processes, what);
+          processes, difference);
   }
   return "";
 }
@@ -264,27 +279,28 @@ struct StateRecorder : Observer {
   std::atomic<bool> stop{false};
 };
 
-/// Repeats every iteration in a new Trainer that has loaded only the checkpoint before it.
+/// Checks that resuming is exact: repeats every iteration in a new Trainer that has loaded only the checkpoint before
+/// it, and compares the state with that of an uninterrupted run. Returns "" or an error message.
 std::string check_checkpoints(const Settings& base, const DataSource& data) {
   Settings settings = base;
   settings.set_integer("run.log_every", 1);
   settings.set_integer("run.checkpoint_every", 1);
   settings.set_integer("run.keep_checkpoints", iterations_of(settings));
   const TemporaryFolder folder;
-  Trainer whole(settings, data);
-  whole.set_checkpoint_folder(folder.path());
-  const auto all = std::make_shared<StateRecorder>(whole);
-  whole.add_observer(all);
-  whole.fit();
+  Trainer uninterrupted(settings, data);
+  uninterrupted.set_checkpoint_folder(folder.path());
+  const auto expected = std::make_shared<StateRecorder>(uninterrupted);
+  uninterrupted.add_observer(expected);
+  uninterrupted.fit();
   for (const std::string& checkpoint : list_checkpoints(folder.path())) {
-    Trainer next(settings, data);
-    next.resume_from(checkpoint);
-    const int64_t iteration = next.iteration();
+    Trainer resumed(settings, data);
+    resumed.resume_from(checkpoint);
+    const int64_t iteration = resumed.iteration();
     if (iteration >= iterations_of(settings)) break;
-    const auto one = std::make_shared<StateRecorder>(next, iteration + 1);
-    next.add_observer(one);
-    next.fit(one->stop);
-    if (const std::string parts = differing_names(all->states[iteration + 1], one->states[iteration + 1]);
+    const auto actual = std::make_shared<StateRecorder>(resumed, iteration + 1);
+    resumed.add_observer(actual);
+    resumed.fit(actual->stop);
+    if (const std::string parts = differing_names(expected->states[iteration + 1], actual->states[iteration + 1]);
         !parts.empty())
       return fmt::format(
           "iteration {} differs in {} after resuming from the checkpoint of iteration {}; the algorithm keeps state "
@@ -330,7 +346,8 @@ std::string check_faults(const Assignments& overrides) {
   return check_failing_worker(settings, data_of(settings));
 }
 
-/// Checks a run with all parts of the automatic recipe, and that the generator depends on each.
+/// Checks a run with the features that the preset `auto` uses: a lazy penalty, EMA, learning rate schedules, a frozen
+/// backbone and a teacher. Returns "" or an error message.
 std::string check_recipe(const Assignments& overrides) {
   Assignments recipe = short_periods(small_run(kSmallStrokes, overrides));
   const Settings plain = small_run(kSmallStrokes, overrides, recipe);
@@ -348,16 +365,17 @@ std::string check_recipe(const Assignments& overrides) {
                       {layer = "augment", input = "input"}, "avg_pool2d 4", "flatten", "linear 6", "leaky_relu 0.2",
                       "linear heads", "projection"])"});
   const auto hash_with = [&](const Assignments& changes) {
-    Assignments all = overrides;
-    all.insert(all.end(), changes.begin(), changes.end());
-    const Settings settings = small_run(kSmallStrokes, all, recipe);
+    Assignments assignments = overrides;
+    assignments.insert(assignments.end(), changes.begin(), changes.end());
+    const Settings settings = small_run(kSmallStrokes, assignments, recipe);
     return Trainer(settings, data_of(settings)).fit().weights_hash;
   };
-  const std::string whole = hash_with({"teacher.steps=0"});
+  // Turning off any one feature must change the generator, or else the algorithm ignores that feature.
+  const std::string baseline_hash = hash_with({"teacher.steps=0"});
   for (const std::string& change :
        Assignments{"discriminator.penalty_weight=0", "generator.ema_decay=0", "generator.schedule=constant",
                    "discriminator.schedule=constant", head(0)})
-    if (hash_with({"teacher.steps=0", change}) == whole)
+    if (hash_with({"teacher.steps=0", change}) == baseline_hash)
       return fmt::format("the generator is the same with {}; train with the models and losses of Gan, which follow it",
                          change);
   const Settings settings = small_run(kSmallStrokes, overrides, recipe);
@@ -371,7 +389,7 @@ std::string check_deadline(const Assignments& overrides) {
   const Assignments periods = short_periods(small_run(kSmallRing, overrides));
   const int64_t period = period_of(small_run(kSmallRing, overrides, periods));
   // Both runs stop at the same iteration, but their schedules end at different ones.
-  const auto state_with = [&](const std::string& network, int64_t last) {
+  const auto weights_with = [&](const std::string& network, int64_t last) {
     Assignments trial = periods;
     trial.insert(trial.end(), {network + ".schedule=linear", fmt::format("run.iterations={}", 100 * period),
                                fmt::format("run.rescheduled=\"1:{}\"", last), "run.log_every=1"});
@@ -386,7 +404,7 @@ std::string check_deadline(const Assignments& overrides) {
     return weights;
   };
   for (const std::string network : {"generator", "discriminator"})
-    if (state_with(network, 2 * period) == state_with(network, 4 * period))
+    if (weights_with(network, 2 * period) == weights_with(network, 4 * period))
       return fmt::format(
           "the weights do not depend on where a deadline ends {}.schedule; do not compute learning rates from the "
           "iteration, but pass the peak rate to Model::set_learning_rate()",
@@ -394,21 +412,22 @@ std::string check_deadline(const Assignments& overrides) {
   return "";
 }
 
-/// Stops a run at the first evaluation that covers the ring. Small GANs cycle through its modes, so the last iteration
-/// alone says little.
+/// Stops a run at the first evaluation that covers 7 of the ring's 8 modes. Small GANs cycle through the modes, so the
+/// last evaluation alone says little.
 struct ModeCoverageGoal : Observer {
   std::atomic<bool> reached{false};
   std::string best;
-  int64_t max = -1;
+  int64_t most_modes = -1;
   void on_evaluate(int64_t, double, const Scores& scores) override {
-    if (scores.modes.value_or(0) > max) {
-      max = *scores.modes;
+    if (scores.modes.value_or(0) > most_modes) {
+      most_modes = *scores.modes;
       best = scores.text();
     }
     if (scores.modes.value_or(0) >= 7 && scores.high_quality.value_or(0) >= 0.2) reached = true;
   }
 };
 
+/// Checks that the algorithm learns the ring dataset, a mixture of 8 Gaussians. Returns "" or an error message.
 std::string check_learning(const Assignments& overrides) {
   const std::string ring = R"(
     run       = {evaluate_every = 250, sample_every = 0, checkpoint_every = 0, iterations = 6000, threads = 1}

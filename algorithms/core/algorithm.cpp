@@ -20,7 +20,7 @@ std::map<std::string, AlgorithmKind>& registry() {
 
 constinit const AlgorithmKind* main_kind = nullptr;
 
-/// Tells the World which code of a Program runs, while this object exists.
+/// Records in the World, for the duration of a scope, whether a Program's constructor or one of its methods is running.
 class RunningCode {
  public:
   RunningCode(TrainContext& context, TrainingLoop::ProgramCode code) : loop_(context.world().loop()) {
@@ -58,6 +58,7 @@ std::unique_ptr<Algorithm> make_algorithm(TrainContext& context) {
 Algorithm::Algorithm(TrainContext& context) : world(context.world()), context_(context) {}
 Algorithm::~Algorithm() = default;
 
+/// Creates the EMA of eval_generators() if generator.ema_decay is set, unless the algorithm keeps its own.
 void Algorithm::init_ema() {
   const double decay = context_.config().generator.ema_decay;
   if (decay == 0 || context_.gan().is_program || algorithm_of(context_.settings()).keeps_own_ema) return;
@@ -87,7 +88,8 @@ void Algorithm::run_iteration() {
   call("iterate()", [&] {
     const int64_t position = context_.schedule().position(world.iteration());
     context_.state().follow_schedule(position);
-    for (const Model& model : world.loop().models) model.impl().has_gradients = false;  // after a failed worker
+    // An iteration that a failed worker has interrupted may have left gradients behind.
+    for (const Model& model : world.loop().models) model.impl().has_gradients = false;
     iterate();
     if (const Model* model = world.loop().with_gradients())
       fail(ErrorCode::kUsage, "the {} has gradients from backward(), which a checkpoint does not hold; step() it",

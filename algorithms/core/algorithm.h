@@ -21,19 +21,20 @@ inline constexpr const char* kDiscriminatorLoss = "loss_discriminator";
 /// Names the metric that they show as the generator's loss.
 inline constexpr const char* kGeneratorLoss = "loss_generator";
 
-/// Describes a change of membership, simulated or real, or a message that the screening has dropped.
+/// Describes a worker's failure or join, simulated or real, or a worker's message that the server has dropped as
+/// invalid (see world.screening).
 struct Event {
   int64_t iteration;  ///< The change takes effect after this iteration.
   int64_t worker;     ///< From 0.
   /// Is "lost" if the worker failed and its shard is gone, "joined" if it joined or rejoined, or "dropped".
   std::string kind;
   int64_t source = -1;      ///< For a join, the alive worker whose models were copied.
-  std::string site = {};    ///< For screening, on rank 0: the name of the worker's site.
-  std::string detail = {};  ///< For screening, on rank 0: continues the sentence "this site ...".
+  std::string site = {};    ///< For a dropped message, on rank 0: the name of the worker's site.
+  std::string detail = {};  ///< For a dropped message, on rank 0: continues the sentence "this site ...".
 };
 
 /// Holds the state of one cell of a coevolutionary grid (Lipizzaner) after an epoch. A value is absent if it is not
-/// finite or the screening has dropped it; the losses are also absent if the cell has just joined.
+/// finite or the server has dropped it as invalid; the losses are also absent if the cell has just joined.
 struct CellMetrics {
   int64_t cell = 0;                                   ///< the worker
   std::optional<double> loss_generator;               ///< fitness: mean loss against the neighborhood's discriminators
@@ -90,10 +91,10 @@ class Algorithm {
   virtual void reset_workers(const std::vector<int64_t>& workers) { (void)workers; }
 
  protected:
-  World& world;  ///< has the models, the collectives and the iteration counter
+  World& world;  ///< holds the models, the collectives and the iteration counter
 
-  /// Calls `code` of the subclass. Adds the algorithm's name, that of the `method` and the iteration to usage errors
-  /// (kUsage), and converts foreign exceptions to Error(kRun).
+  /// Runs `code`, which calls the subclass's `method`. Adds the names of the algorithm and the method, and the
+  /// iteration, to the message of an Error(kUsage). Converts exceptions that are not agon's to Error(kRun).
   void call(const char* method, const std::function<void()>& code);
   /// Returns the settings, data and state registry.
   TrainContext& context() const { return context_; }
@@ -128,7 +129,7 @@ struct AlgorithmKind {
   bool scatters_by_class = false;     ///< can use ClassAwareScatter
   bool keeps_own_ema = false;         ///< eval_generators() already follow generator.ema_decay
   bool iterates_over_epochs = false;  ///< an iteration is an epoch, not a batch
-  bool takes_turns = false;           ///< an iteration is algorithm.local_steps steps of one worker
+  bool takes_turns = false;           ///< in each iteration, a single worker takes algorithm.local_steps steps
 };
 /// Constructs a `Kind` from the context and `arguments`; use `make<MyAlgorithm>` as AlgorithmKind::make.
 template <class Kind, auto... arguments>

@@ -56,7 +56,8 @@ std::string dcgan_down(int filters, bool norm = true) {
 
 // DCGAN for 64x64 images. With three channels it has the 3,576,704 and 2,765,568 parameters of Ren et al. (2021).
 Architecture dcgan64(const std::string& name, const std::string& description, int channels, int divisor = 1) {
-  std::string G = "[", D = "[";
+  std::string G = "[";
+  std::string D = "[";
   D += dcgan_down(64 / divisor, false);
   for (int filters = 512; filters >= 64; filters /= 2)
     G += dcgan_up(filters / divisor, filters == 512 ? 1 : 2, filters == 512 ? 0 : 1) + R"("batch_norm","relu",)";
@@ -78,13 +79,15 @@ Architecture sngan32() {
   const std::string up =
       residual(R"("batch_norm","relu","upsample",)" + conv(256, 3) + R"(,"batch_norm","relu",)" + conv(256, 3),
                R"("upsample",)" + conv(256, 1));
-  const std::string c3 = conv(128, 3, true), c1 = conv(128, 1, true);
-  const std::string body = R"("relu",)" + c3 + R"(,"relu",)" + c3;
+  const std::string conv3x3 = conv(128, 3, /*spectral=*/true);
+  const std::string conv1x1 = conv(128, 1, /*spectral=*/true);
+  const std::string body = R"("relu",)" + conv3x3 + R"(,"relu",)" + conv3x3;
   return {"cifar10-sngan", "residual networks with spectral normalization for 32x32 images (Miyato et al. 2018)",
           R"(["linear 4096",{"layer":"reshape","height":4,"width":4,"channels":256},)" + up + up + up +
               R"("batch_norm","relu",)" + conv(3, 3) + R"(,"tanh"])",
-          "[" + residual(c3 + R"(,"relu",)" + c3 + R"(,"avg_pool2d")", R"("avg_pool2d",)" + c1) +
-              residual(body + R"(,"avg_pool2d")", c1 + R"(,"avg_pool2d")") + residual(body, "") + residual(body, "") +
+          "[" + residual(conv3x3 + R"(,"relu",)" + conv3x3 + R"(,"avg_pool2d")", R"("avg_pool2d",)" + conv1x1) +
+              residual(body + R"(,"avg_pool2d")", conv1x1 + R"(,"avg_pool2d")") + residual(body, "") +
+              residual(body, "") +
               R"("relu",{"layer":"avg_pool2d","kernel_size":8},"scale 64","flatten",
                  {"layer":"linear","out_features":"heads","spectral_norm":1}])"};
 }
@@ -97,8 +100,8 @@ Architecture r3gan_tiny() {
                         conv(width, 1) + R"(,"scale 0.3")",
                     "");
   };
-  std::string G = R"(["linear 1536",{"layer":"reshape","height":4,"width":4,"channels":96},)" + block(96),
-              D = "[" + conv(32, 1) + ",";
+  std::string G = R"(["linear 1536",{"layer":"reshape","height":4,"width":4,"channels":96},)" + block(96);
+  std::string D = "[" + conv(32, 1) + ",";
   for (const int width : {96, 64, 32}) G += R"("upsample",)" + conv(width, 1) + "," + block(width);
   for (const int width : {32, 64, 96})
     D += block(width) + R"("avg_pool2d",)" + conv(width == 96 ? 96 : width + 32, 1) + ",";
@@ -115,11 +118,15 @@ Architecture r3gan32() {
           json_text(r3gan_generator({32, 32, 3}, kWidth)), json_text(D)};
 }
 
+/// Builds the list that architectures() returns. "linear heads" is a linear layer with as many outputs as the loss
+/// needs.
 std::vector<Architecture> make_architectures() {
   const std::string mbd = R"({"layer":"minibatch_discrimination","kernels":50,"dims":5},)";
-  const std::vector<int> mnist_channels = {128, 32, 1}, cifar_channels = {384, 192, 96, 3},
-                         celeba_channels = {16, 128, 3};
-  const std::string mnist_cnn = md_gan_generator(7, mnist_channels), cifar = md_gan_generator(4, cifar_channels);
+  const std::vector<int> mnist_channels = {128, 32, 1};
+  const std::vector<int> cifar_channels = {384, 192, 96, 3};
+  const std::vector<int> celeba_channels = {16, 128, 3};
+  const std::string mnist_cnn = md_gan_generator(7, mnist_channels);
+  const std::string cifar = md_gan_generator(4, cifar_channels);
   const std::string narrow_discriminator = md_gan_discriminator("", kNarrow);
   const auto up4 = [](int filters) { return dcgan_up(filters, 2, 1) + R"("batch_norm","relu",)"; };
   const std::string tfgan_generator =

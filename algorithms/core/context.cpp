@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <nlohmann/json.hpp>
+#include <set>
 #include <utility>
 
 #include "algorithms/core/algorithm.h"
@@ -35,7 +36,8 @@ Placement placement_of(const Settings& settings, int64_t workers, int processes)
   return ranks.empty() ? place_evenly(workers, processes) : place_listed(ranks, workers, processes);
 }
 
-/// Enables screening if world.screening asks for it. Without sites, every worker counts as one.
+/// Makes the server validate the workers' messages and drop invalid ones, if world.screening asks for that. Without
+/// sites, each worker is treated as a site of its own.
 void init_screening(const Settings& settings, const DataSource& data, World& world) {
   if (const std::string mode = config_of(settings).world.screening; mode == "off" || (mode == "auto" && !data.sites))
     return;
@@ -45,6 +47,7 @@ void init_screening(const Settings& settings, const DataSource& data, World& wor
   world.enable_screening(std::move(sites));
 }
 
+/// Throws Error(kUsage) if a shard is empty, or if no shard can fill a batch.
 void check_batches(const GanConfig& gan) {
   if (std::ranges::min(gan.shard_sizes) == 0)
     fail(ErrorCode::kUsage, "the smallest of the {} shards has 0 samples, expected at least 1; use fewer workers",
@@ -94,13 +97,15 @@ TrainContext::TrainContext(const Settings& settings, const DataShape& data)
 
 std::vector<std::shared_ptr<const Network>> TrainContext::networks() const {
   if (!gan_.is_program) return {gan_.generator.network, gan_.discriminator};
-  std::map<std::string, std::shared_ptr<const Network>> by_name;
-  std::vector<std::shared_ptr<const Network>> all;
-  for (const Model& model : world_->loop().models)
-    if (const auto network = model.batched().shared_network();
-        model.batched().trains() && by_name.emplace(network->name(), network).second)
-      all.push_back(network);
-  return all;
+  std::set<std::string> seen_names;
+  std::vector<std::shared_ptr<const Network>> trained;
+  for (const Model& model : world_->loop().models) {
+    if (!model.batched().trains()) continue;
+    const auto network = model.batched().shared_network();
+    const bool is_new = seen_names.insert(network->name()).second;
+    if (is_new) trained.push_back(network);
+  }
+  return trained;
 }
 
 Model TrainContext::add_model(const std::string& name, std::shared_ptr<const Network> network, ModelOptions options,

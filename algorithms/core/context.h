@@ -39,10 +39,10 @@ class TrainContext {
   const GanConfig& gan() const { return gan_; }
   /// Returns the generator and the discriminator or, for a Program, the networks of its models that train.
   std::vector<std::shared_ptr<const Network>> networks() const;
-  /// Returns the run's length, and where its iterations are in the schedules. A dry run has the planned ones.
+  /// Returns the run's length, and the mapping of its iterations to the planned ones, which a deadline can change.
   RunSchedule& schedule() { return schedule_; }
   const RunSchedule& schedule() const { return schedule_; }
-  /// Returns the collectives.
+  /// Returns the World, which holds the models and runs the collectives.
   World& world() { return *world_; }
   const World& world() const { return *world_; }
   /// Returns which workers are alive and where they are.

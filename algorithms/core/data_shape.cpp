@@ -20,12 +20,12 @@ DataShape shape_of(const DataSource& data) {
                                             : AnnotationInfo::of(train.annotations(), train.labels()),
                   .conditions = data.sites ? data.sites->all().conditions : condition_shape(train)};
   if (!data.sites) return shape;
-  const DatasetMetadata& all = data.sites->all();
-  const std::vector<int64_t> sizes = sizes_of(all.workers);
-  shape.classes = std::ssize(all.classes);
-  shape.class_names = all.classes;
+  const DatasetMetadata& metadata = data.sites->all();
+  const std::vector<int64_t> sizes = sizes_of(metadata.workers);
+  shape.classes = std::ssize(metadata.classes);
+  shape.class_names = metadata.classes;
   shape.count = std::accumulate(sizes.begin(), sizes.end(), int64_t{0});
-  shape.workers = all.workers;
+  shape.workers = metadata.workers;
   shape.count_scales = data.sites->count_scales();
   return shape;
 }

@@ -11,13 +11,13 @@ namespace agon {
 
 /// Describes a dataset without its samples, which is enough for a dry run.
 struct DataShape {
-  Shape sample;             ///< of one sample
+  Shape sample;             ///< shape of one sample
   int64_t classes = 0;      ///< 0: unlabeled
   int64_t count = 0;        ///< |B|, the number of training samples
   int64_t value_bytes = 1;  ///< bytes per value: 1 for pixels, 4 for point coordinates
   std::vector<std::string> class_names = {};
   std::vector<int32_t> labels = {};  ///< [count]; empty: assume balanced classes
-  /// Holds the sample counts [worker][class] of data at sites. Empty: data.partition decides.
+  /// Holds the sample counts [worker][class] if the data are at sites. If empty, data.partition splits the data.
   std::vector<std::vector<int64_t>> workers = {};
   std::vector<double> count_scales = {};  ///< [worker], see Sites::count_scales(); empty without sites
   AnnotationInfo annotations = {};

@@ -18,7 +18,8 @@ std::vector<Event> parse_events(const nlohmann::json& list, const std::string& k
   std::vector<Event> events;
   for (const auto& entry : list) {
     const std::string text = entry.is_string() ? entry.get<std::string>() : json_text(entry);
-    long long iteration = 0, worker = 0;
+    long long iteration = 0;
+    long long worker = 0;
     int used = 0;
     if (std::sscanf(text.c_str(), "%lld:%lld%n", &iteration, &worker, &used) != 2 ||
         static_cast<size_t>(used) != text.size())
@@ -26,7 +27,7 @@ std::vector<Event> parse_events(const nlohmann::json& list, const std::string& k
     if (iteration < 1 || worker < 0 || worker >= workers)
       fail(ErrorCode::kUsage, "{} contains \"{}\", expected an iteration of at least 1 and a worker from 0 to {}", key,
            text, workers - 1);
-    events.push_back({iteration, worker, kind});
+    events.push_back({.iteration = iteration, .worker = worker, .kind = kind});
   }
   return events;
 }
@@ -59,10 +60,12 @@ std::vector<int64_t> living_workers(const std::vector<bool>& is_alive) {
   return list;
 }
 
-/// Applies a listed crash or join to `is_alive` and returns it, a join with the random worker whose models it copies.
+/// Applies a crash or a join from the settings to `is_alive`, and returns the event. For a join, sets its `source` to a
+/// random alive worker, whose models are copied. Throws Error(kUsage) if the event is impossible.
 Event apply_listed_event(Event event, uint64_t seed, std::vector<bool>& is_alive) {
   const bool joins = event.kind == "joined";
-  if (is_alive[event.worker] == joins)
+  const bool changes_nothing = joins ? is_alive[event.worker] : !is_alive[event.worker];
+  if (changes_nothing)
     fail(ErrorCode::kUsage,
          "world.{} lists worker {} at iteration {}, but that worker {}; check world.crash, world.crash_every and "
          "world.join",
@@ -80,7 +83,7 @@ Event apply_listed_event(Event event, uint64_t seed, std::vector<bool>& is_alive
   return event;
 }
 
-/// Removes a random worker from `is_alive`, which must have one, and returns that event.
+/// Marks a random alive worker as failed, and returns that event. At least one worker must be alive.
 Event crash_random_worker(int64_t iteration, uint64_t seed, std::vector<bool>& is_alive) {
   const std::vector<int64_t> candidates = living_workers(is_alive);
   HostRandom random(seed, RandomStream::kFaults, kServerRandomId, static_cast<uint64_t>(iteration));
@@ -105,8 +108,11 @@ std::vector<Event> events_from_json(const UntrustedJson& list, int64_t workers) 
   std::vector<Event> events;
   for (const UntrustedJson& event : list.list(0, UntrustedJson::kMaxCount)) {
     const auto text = [&](const char* key) { return event.contains(key) ? event.at(key).text(kMaxText) : ""; };
-    events.push_back({event.at("iteration").count(), event.at("worker").integer(0, workers - 1),
-                      event.at("kind").text(kMaxText), -1, text("site"), text("detail")});
+    events.push_back({.iteration = event.at("iteration").count(),
+                      .worker = event.at("worker").integer(0, workers - 1),
+                      .kind = event.at("kind").text(kMaxText),
+                      .site = text("site"),
+                      .detail = text("detail")});
   }
   return events;
 }
@@ -141,7 +147,8 @@ FaultSchedule::FaultSchedule(const Settings& settings, int64_t workers, int64_t 
 }
 
 std::vector<Event> FaultSchedule::at(const RunSchedule& run, int64_t iteration) const {
-  const int64_t before = position(run, iteration - 1), now = position(run, iteration);
+  const int64_t before = position(run, iteration - 1);
+  const int64_t now = position(run, iteration);
   std::vector<Event> list;
   for (const Event& event : events_)
     if (event.iteration > before && event.iteration <= now) list.emplace_back(event).iteration = iteration;

@@ -27,17 +27,17 @@ class FaultSchedule {
   /// Throws Error(kUsage) if it is impossible, for example if a worker fails twice or does not exist.
   FaultSchedule(const Settings& settings, int64_t workers, int64_t iterations, uint64_t seed);
 
-  /// Returns whether the events are spread over the run (world.crash_every = "auto"). All iterations of this class are
-  /// then planned ones, so that a deadline moves the events and keeps their order.
+  /// Returns whether the events are spread over the run (world.crash_every = "auto"). This class then counts in planned
+  /// iterations (see RunSchedule), so that the events move closer together if a deadline shortens the run.
   bool scales_with_run() const { return scales_with_run_; }
-  /// Returns the iteration of this schedule that a `run` has reached with its `iteration`.
+  /// Converts an `iteration` of the `run` to the iterations in which this schedule counts; see scales_with_run().
   int64_t position(const RunSchedule& run, int64_t iteration) const {
     return scales_with_run_ ? run.position(iteration) : iteration;
   }
 
   /// Returns all events, ordered by iteration.
   const std::vector<Event>& events() const { return events_; }
-  /// Returns the events that take effect after `iteration` of a `run`, with that as their iteration.
+  /// Returns the events that take effect after `iteration` of the `run`. Their Event::iteration is set to `iteration`.
   std::vector<Event> at(const RunSchedule& run, int64_t iteration) const;
   /// Returns the workers that take part in `iteration` (from 1), in ascending order.
   std::vector<int64_t> alive(int64_t iteration) const;

@@ -31,21 +31,23 @@ std::vector<TermSpec> terms_of(const RunConfig& config) {
   return terms;
 }
 
-/// Throws Error(kUsage) if discriminator.backbone contradicts the layers, on which it has no effect once they are set.
+/// Throws Error(kUsage) if discriminator.backbone disagrees with the discriminator's layers. The key only guides the
+/// automatic choice of layers, so it would otherwise be ignored silently.
 void check_backbone(const Settings& settings, int64_t classes) {
   const std::string& backbone = config_of(settings).discriminator.backbone;
   if (backbone == "auto") return;
   const std::vector<LayerSpec> found = layers_with_models(parse_layers(
       layer_list(settings, "discriminator"), "discriminator", 1 + classes, settings.places("discriminator.layers")));
   const auto is_backbone = [&](const LayerSpec& spec) { return spec.texts.at("model") == backbone; };
-  if (backbone == "none" ? !found.empty() : std::ranges::none_of(found, is_backbone))
+  const bool disagrees = backbone == "none" ? !found.empty() : std::ranges::none_of(found, is_backbone);
+  if (disagrees)
     fail(ErrorCode::kUsage,
          "discriminator.backbone is {}, but it applies only to the automatic discriminator of a new run; remove it, or "
          "start a run without a preset, in which generator.init_from may name an earlier one",
          backbone);
 }
 
-/// Works like find_model() for a model that trains a generator. Throws Error(kUsage) for one that scores generators.
+/// Works like find_model(), but throws Error(kUsage) for DINOv2, which is reserved for evaluation.
 ModelFiles find_training_model(const std::string& name) {
   ModelFiles files = find_model(name);
   if (read_text(files.config).find("\"dinov2\"") != std::string::npos)
@@ -56,7 +58,9 @@ ModelFiles find_training_model(const std::string& name) {
   return files;
 }
 
-/// Builds the "generator" or the "discriminator". `options` must describe its initialization.
+/// Builds the network `name`, "generator" or "discriminator", from its `layers`. Frozen layers get their weights from
+/// the key frozen_weights, or are initialized as `options` say. `is_penalized` makes the network twice differentiable.
+/// Throws Error(kUsage) if the keys for weights do not fit the frozen layers, or if no layer is trained.
 std::shared_ptr<const Network> build_network(const Settings& settings, const std::string& name,
                                              const nlohmann::json& layers, const std::vector<Network::Input>& inputs,
                                              int64_t classes, const ModelOptions& options, bool is_penalized = false) {
@@ -85,7 +89,8 @@ std::shared_ptr<const Network> build_network(const Settings& settings, const std
   return network;
 }
 
-/// Returns GanConfig::split.
+/// Splits the discriminator into its frozen backbone and its trained parts, so that the backbone's features can be
+/// reused. Returns null if there is no such split, or if a gradient penalty passes through frozen layers.
 std::shared_ptr<const BackboneSplit> split_discriminator(const GanConfig& gan) {
   const auto penalizes_frozen_layers = [&](const Objective::Entry& entry) {
     return entry.part && entry.part->find([](const Network::Node& node) { return node.spec.frozen; });
@@ -95,6 +100,8 @@ std::shared_ptr<const BackboneSplit> split_discriminator(const GanConfig& gan) {
   return split ? std::make_shared<BackboneSplit>(*split) : nullptr;
 }
 
+/// Returns whether the generator takes class labels, for data with `classes` classes. Throws Error(kUsage) if
+/// gan.conditional is "yes" but that is impossible.
 bool is_conditional(const Settings& settings, int64_t classes) {
   const std::string choice = config_of(settings).gan.conditional;
   if (config_of(settings).gan.condition_channels > 0) {
@@ -110,7 +117,7 @@ bool is_conditional(const Settings& settings, int64_t classes) {
   return choice == "yes" || (choice == "auto" && classes > 0);
 }
 
-/// Throws Error(kUsage) unless the generator has one output, and the discriminators would get samples of `shape`.
+/// Throws Error(kUsage) unless the generator has exactly one output, of the given `shape`.
 void check_generator_output(const GeneratorSpec& spec, const Shape& shape) {
   if (spec.network->outputs().size() > 1)
     fail(ErrorCode::kUsage, "{}: expected one output of the generator, its last layer; remove `output = true`",
@@ -125,15 +132,20 @@ void check_generator_output(const GeneratorSpec& spec, const Shape& shape) {
                "for this shape, or resize the images with --size and --channels");
 }
 
+/// Returns the task, the network and the training length of the run's teacher, or null if the run has none. Throws
+/// Error(kUsage) if teacher.steps is set but there is nothing to teach.
 std::shared_ptr<const TeacherConfig> teacher_config(const Settings& settings, const DataShape& data) {
   const RunConfig& config = config_of(settings);
   GeneratorSpec labeled{.class_names = data.class_names, .annotations = data.annotations};
   const bool has_classes = is_conditional(settings, data.classes) && data.classes > 1;
+  // Classes that are derived from the masks need not be predicted separately.
   const SupervisedTask task{data.sample, has_classes && !labeled.has_foreground_classes() ? data.classes : 0,
                             data.annotations.mask_channels()};
-  const int64_t steps = config.teacher.steps.word.empty() ? config.teacher.steps.value
-                        : task.mask_channels > 0          ? std::min<int64_t>(iterations_of(settings), 1000)
-                                                          : 0;
+  int64_t steps = 0;
+  if (config.teacher.steps.word.empty())
+    steps = config.teacher.steps.value;
+  else if (task.mask_channels > 0)  // "auto"
+    steps = std::min<int64_t>(iterations_of(settings), 1000);
   if (steps == 0) return nullptr;
   if (data.sample.flat() || task.classes + task.mask_channels == 0)
     fail(ErrorCode::kUsage,
@@ -146,7 +158,8 @@ std::shared_ptr<const TeacherConfig> teacher_config(const Settings& settings, co
   return std::make_shared<const TeacherConfig>(TeacherConfig{task, task.network("teacher"), steps, batch});
 }
 
-/// Returns GeneratorSpec::class_frequencies. They are rounded, because the generator's file holds them.
+/// Returns each class's fraction of the training data, or nothing if the labels are unknown. The fractions are rounded
+/// to two digits, because they are published in the generator's file.
 std::vector<double> class_frequencies(const DataShape& data) {
   std::vector<double> counts(data.classes);
   for (size_t n = 0; n < data.workers.size(); ++n)
@@ -191,7 +204,8 @@ GeneratorSpec make_generator_spec(const Settings& settings, const DataShape& dat
   spec.has_teacher = has_teacher;
   if (!spec.has_teacher) spec.annotations.mask_values.clear();  // Masks come from the teacher.
   nlohmann::json layers = layer_list(settings, "generator");
-  for (nlohmann::json& layer : layers)  // The settings thus also fit a federation that has changed.
+  // Layers that depend on the number of workers get it here, so that the settings stay valid if that number changes.
+  for (nlohmann::json& layer : layers)
     if (has_option(layer, "workers") && !layer.contains("workers"))
       layer["workers"] = config_of(settings).world.workers;
   const auto build = [&] {
@@ -207,11 +221,11 @@ GeneratorSpec make_generator_spec(const Settings& settings, const DataShape& dat
     layers.insert(layers.begin(), nlohmann::json{{"layer", "class_embedding"}, {"classes", classes}});
     build();
   }
-  if (const auto* node =
-          spec.network->find([](const Network::Node& one) { return one.traits.computes == Computes::kWorkerOneHot; });
-      node && node->out.channels != config_of(settings).world.workers)
-    fail(ErrorCode::kUsage, "{} is for {} workers, but the run has {}; remove its \"workers\"", node->spec.where,
-         node->out.channels, config_of(settings).world.workers);
+  const auto* worker_one_hot =
+      spec.network->find([](const Network::Node& layer) { return layer.traits.computes == Computes::kWorkerOneHot; });
+  if (worker_one_hot && worker_one_hot->out.channels != config_of(settings).world.workers)
+    fail(ErrorCode::kUsage, "{} is for {} workers, but the run has {}; remove its \"workers\"",
+         worker_one_hot->spec.where, worker_one_hot->out.channels, config_of(settings).world.workers);
   Shape generated = data.sample;
   generated.channels -= spec.condition_channels;
   check_generator_output(spec, generated);
@@ -260,8 +274,8 @@ GanConfig make_gan_config(const Settings& settings, const DataShape& data) {
   gan.discriminator_options = model_options("discriminator", 2);
 
   gan.teacher = teacher_config(settings, data);
-  const GeneratorSpec& spec = gan.generator =
-      make_generator_spec(settings, data, classes, gan.teacher != nullptr, gan.generator_options);
+  gan.generator = make_generator_spec(settings, data, classes, gan.teacher != nullptr, gan.generator_options);
+  const GeneratorSpec& spec = gan.generator;
   check_backbone(settings, classes);
   const std::vector<TermSpec> terms = terms_of(config);
   std::vector<Network::Input> inputs{{"input", gan.sample()}};
@@ -269,6 +283,7 @@ GanConfig make_gan_config(const Settings& settings, const DataShape& data) {
   check_reads_condition(layer_list(settings, "discriminator"), "discriminator", spec);
   gan.discriminator = build_network(settings, "discriminator", layer_list(settings, "discriminator"), inputs, classes,
                                     gan.discriminator_options, detail::has_penalty(terms));
+  // Check that the layers of both networks fit the batch size and the number of classes.
   for (const Network* network : {spec.network.get(), gan.discriminator.get()}) {
     const Network::Node* const flat_batch_norm =
         network->find([](const Network::Node& node) { return node.in.flat() && node.traits.batch_statistics; });
@@ -281,11 +296,14 @@ GanConfig make_gan_config(const Settings& settings, const DataShape& data) {
     if (mismatched && classes > 0)
       fail(ErrorCode::kUsage, "{} is for {} classes, but the data have {}", mismatched->spec.where,
            mismatched->traits.classes, classes);
-    if (mismatched)
-      fail(ErrorCode::kUsage, "{} takes class labels, but {}", mismatched->spec.where,
-           spec.condition_channels > 0 ? "the condition is a tensor"
-           : data.classes > 0          ? "gan.conditional is \"no\""
-                                       : "the data have none");
+    if (mismatched) {
+      const char* reason = "the data have none";
+      if (spec.condition_channels > 0)
+        reason = "the condition is a tensor";
+      else if (data.classes > 0)
+        reason = "gan.conditional is \"no\"";
+      fail(ErrorCode::kUsage, "{} takes class labels, but {}", mismatched->spec.where, reason);
+    }
   }
   gan.objective = Objective(terms, gan.discriminator, classes);
   gan.split = split_discriminator(gan);

@@ -17,13 +17,16 @@ struct TeacherConfig;
 
 /// Holds the networks, the loss and the hyperparameters that all algorithms share.
 struct GanConfig {
-  bool is_program = false;  ///< The networks and the objective are empty, and `generator` describes only the data.
+  /// True for a Program, which has its own networks. The networks and the objective here are then empty, and
+  /// `generator` describes only the data.
+  bool is_program = false;
   GeneratorSpec generator;
   std::shared_ptr<const Network> discriminator;
   Objective objective;
-  /// Holds the discriminator's parts if its passes can share frozen features, because no penalty depends on them.
+  /// Holds the discriminator split into its frozen backbone and its trained parts, so that several passes can reuse the
+  /// backbone's features. Null without a backbone, or if a gradient penalty passes through it.
   std::shared_ptr<const BackboneSplit> split;
-  int64_t backbone_start = 1;                    ///< first iteration that computes more than BackboneSplit::beside
+  int64_t backbone_start = 1;                    ///< first iteration in which the feature discriminators train
   int64_t feature_cache = 0;                     ///< discriminator.feature_cache, in bytes
   std::shared_ptr<const TeacherConfig> teacher;  ///< null without a teacher
   Precision precision;
@@ -43,13 +46,15 @@ struct GanConfig {
   const BurnIn& burn_in() const { return generator_options.optimizer.schedule.burn_in; }
   /// Returns the shape of one generated sample, without its condition.
   const Shape& sample() const { return generator.network->output(); }
-  /// Returns the fraction of a worker's samples that counts; see Sites::count_scales().
+  /// Returns the factor on a worker's sample count in weighted averages and epoch lengths. It is below 1 only for a
+  /// site that reports implausibly many samples; see Sites::count_scales().
   double count_scale(int64_t worker) const { return count_scales.empty() ? 1 : count_scales[worker]; }
-  /// Returns the mean shard size m = floor(|B| / N), of the samples that count.
+  /// Returns the mean of sample_counts() over all N workers, rounded down: m = floor(|B| / N) in the MD-GAN paper.
   double mean_shard_size() const;
-  /// Returns the samples that count of each of `workers`, for use as unnormalized FedAvg weights.
+  /// Returns the shard size of each of `workers`, multiplied by its count_scale(), as unnormalized FedAvg weights.
   std::vector<double> sample_counts(const std::vector<int64_t>& workers) const;
-  /// Returns the bytes of frozen features that are kept for each real sample, or 0 if they do not fit.
+  /// Returns the bytes of backbone features that are cached for each real sample. Returns 0 without a backbone, or if
+  /// the features of all samples exceed discriminator.feature_cache.
   int64_t cached_bytes_per_sample() const;
 };
 

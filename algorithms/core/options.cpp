@@ -94,7 +94,7 @@ std::vector<std::string> detail::penalty_names() {
   return names;
 }
 
-/// Returns `layers` with tables in place of the texts that have named options or several layers.
+/// Returns `layers` with each string that has named options ("=") or several layers (";") expanded into tables.
 static nlohmann::json with_options_in_tables(const nlohmann::json& layers, const std::string& network) {
   nlohmann::json list = nlohmann::json::array();
   for (size_t i = 0; const nlohmann::json& entry : layers) {

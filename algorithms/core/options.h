@@ -59,7 +59,7 @@ Precision read_model_bits(const Keys& keys);
 struct RunConfig {
   struct Run {
     Keys keys;
-    /// Is limited to nine digits, the width of checkpoint file names. See iterations_of().
+    /// The number of iterations, or "auto"; see iterations_of(). Checkpoint file names limit it to nine digits.
     OrWord<int64_t> iterations = keys.integer_or(
         {"auto"}, "run.iterations", 50000, {1, 999'999'999},
         "Number of global training iterations I (in MD-GAN, generator updates); \"auto\" spends run.tflop.");

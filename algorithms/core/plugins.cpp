@@ -18,7 +18,9 @@ constexpr const char* kVersionPrefix = "AGON_ALGORITHMS_";  // tools/dev/cmake/p
 
 /// Returns the agon version that the library at `path` was linked against ("0.1.0_0123456789ab"), or "" if none.
 std::string version_needed(const std::string& path) {
-  const std::string bytes = read_text(path), prefix = std::string(1, '\0') + kVersionPrefix;
+  // The version is the rest of a symbol version name in the library's string table.
+  const std::string bytes = read_text(path);
+  const std::string prefix = std::string(1, '\0') + kVersionPrefix;
   const size_t found = bytes.find(prefix);
   return found == std::string::npos ? "" : std::string(bytes.c_str() + found + prefix.size());
 }

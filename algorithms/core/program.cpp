@@ -10,7 +10,8 @@
 namespace agon {
 namespace {
 
-/// Returns the names of the files of `models`. Throws Error(kUsage) unless each can have one of its own.
+/// Returns a file name for each of `models`: the name of its network, with "-ema" if it is the EMA of another of them.
+/// Throws Error(kUsage) if a name is repeated or unsuitable for a file.
 std::vector<std::string> file_names(const std::vector<Model>& models) {
   if (models.empty()) fail(ErrorCode::kUsage, "expected at least one model, such as {{G}}");
   std::set<const ModelImpl*> averages;
@@ -55,15 +56,15 @@ Program::HostSamples Program::fetch_samples() {
   if (workers().alive().empty()) return result;
   call("samples()", [&] {
     world.loop().preview([&] {
-      const Value made = samples();
-      if (!made.defined()) return;
-      const Shape& shape = result.shape = made.shape();
+      const Value generated = samples();
+      if (!generated.defined()) return;
+      const Shape& shape = result.shape = generated.shape();
       const bool are_points = shape.flat() && shape.channels > 1 && shape == context().gan().generator.sample;
       if (!are_points && (shape.flat() || !is_drawable(shape.channels)))
         fail(ErrorCode::kUsage, "expected images with 1, 3 or 4 channels, or points like the data, got {}",
-             shape_text(made));
-      const Value all = made.impl().tape->on_server ? made : world.gather(made);
-      if (world.is_server()) result.values = to_host(world.device(), tensor_of(all));
+             shape_text(generated));
+      const Value gathered = generated.impl().tape->on_server ? generated : world.gather(generated);
+      if (world.is_server()) result.values = to_host(world.device(), tensor_of(gathered));
     });
   });
   return result;

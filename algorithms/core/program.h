@@ -16,8 +16,8 @@ class Program : public Algorithm {
   using Algorithm::Algorithm;
 
   /// Returns the models that are the result of the run. The run folder and each site get them as NAME.safetensors, by
-  /// the name of the network; an EMA beside its model as NAME-ema. Of a model on the workers, that is the first alive
-  /// worker's. Runs like samples().
+  /// the name of the network, and an EMA that is returned with its model as NAME-ema. For a model on the workers, the
+  /// first alive worker's replica is saved. The restrictions of samples() apply here too.
   virtual std::vector<Model> results() = 0;
   /// Returns images [B, H, W, 1, 3 or 4] in [-1, 1] for samples/ and the report; or points [B, 2] if the data are
   /// points; or an undefined value for no samples. Images on the workers are gathered. The models are in evaluation
@@ -27,18 +27,20 @@ class Program : public Algorithm {
 
   /// Holds the weights of one of the results().
   struct TrainedModel {
-    std::string name;  ///< of its file
+    std::string name;  ///< file name, without the extension
     std::shared_ptr<const Network> network;
     GeneratorWeights weights;  ///< empty except on rank 0
   };
-  /// Calls results(), and returns their weights. Collective. Throws Error(kUsage) if their names are no file names.
+  /// Calls results(), and copies the models' weights to rank 0. Collective. Throws Error(kUsage) if the models' names
+  /// cannot be used as file names.
   std::vector<TrainedModel> fetch_results();
   /// Holds the elements of samples().
   struct HostSamples {
     Shape shape;
     std::vector<float> values;  ///< [B, H, W, C]; empty except on rank 0
   };
-  /// Calls samples(), and returns their elements. Collective. Throws Error(kUsage) if they cannot be drawn.
+  /// Calls samples(), and copies the result to rank 0. Collective. Throws Error(kUsage) unless it holds images or
+  /// points.
   HostSamples fetch_samples();
 
  protected:

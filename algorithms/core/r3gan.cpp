@@ -20,7 +20,9 @@ std::vector<Stage> r3gan_stages(const Shape& image, int64_t width, bool rounds_u
   std::vector<Stage> stages;
   for (Size2d size{image.height, image.width};; size = {(size.height + rounds_up) / 2, (size.width + rounds_up) / 2}) {
     const auto longer = static_cast<uint64_t>(std::max(image.height, image.width) >> stages.size());
-    const bool is_last = std::min(image.height, image.width) >> stages.size() < 8;
+    const bool is_last = (std::min(image.height, image.width) >> stages.size()) < 8;
+    // The channels halve with each doubling of the longer side from 64 pixels on, and are rounded up to a multiple
+    // of 8.
     const int64_t channels = is_last ? width : width >> std::bit_width(longer / 64);
     stages.push_back({size, std::max<int64_t>(8, (channels + 7) / 8 * 8)});
     if (is_last) return stages;
@@ -47,6 +49,7 @@ json r3gan_basis(const char* layer, const Stage& stage, double gain) {
 
 /// Appends the two inverted bottlenecks of a stage, with groups of 16 channels and Fixup's initialization.
 void add_r3gan_blocks(json& layers, int64_t channels, size_t stages) {
+  // The gain of leaky_relu(0.2), sqrt(2 / (1 + 0.2^2)), times Fixup's factor (number of blocks)^(-1/4).
   const double gain = std::sqrt(2 / 1.04) * std::pow(2.0 * static_cast<double>(stages), -0.25);
   const json expand = r3gan_conv(2 * channels, std::round(gain * 1e6) / 1e6, /*bias=*/true);
   json grouped = expand;
@@ -56,7 +59,8 @@ void add_r3gan_blocks(json& layers, int64_t channels, size_t stages) {
   layers.insert(layers.end(), 2, block);
 }
 
-/// Appends the filter [1, 2, 1] with zero padding. With the resampling beside it, that makes [1, 3, 3, 1].
+/// Appends the blur [1, 2, 1] with zero padding, as two average poolings. Together with the adjacent up- or
+/// downsampling, it gives R3GAN's resampling filter [1, 3, 3, 1].
 void add_r3gan_filter(json& layers) {
   for (const int padding : {1, 0})
     layers.push_back({{"layer", "avg_pool2d"}, {"kernel_size", 2}, {"stride", 1}, {"padding", padding}});
@@ -69,7 +73,7 @@ json r3gan_generator(const Shape& image, int64_t width) {
   const Stage* before = &stages.back();
   json layers{r3gan_linear(before->channels),
               r3gan_basis("conv_transpose2d", *before, std::sqrt(static_cast<double>(before->size.area())))};
-  for (auto stage = stages.rbegin(); stage != stages.rend(); before = &*stage++) {
+  for (auto stage = stages.rbegin(); stage != stages.rend(); ++stage) {
     if (stage->channels != before->channels) layers.push_back(r3gan_conv(stage->channels, 1));
     if (stage != stages.rbegin()) {
       layers.push_back("upsample 2");
@@ -78,6 +82,7 @@ json r3gan_generator(const Shape& image, int64_t width) {
         layers.push_back({{"layer", "crop"}, {"height", size.height}, {"width", size.width}});
     }
     add_r3gan_blocks(layers, stage->channels, stages.size());
+    before = &*stage;
   }
   layers.push_back(r3gan_conv(image.channels, 1));
   return layers;

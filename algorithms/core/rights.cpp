@@ -14,9 +14,11 @@
 namespace agon {
 namespace {
 
+/// Returns whether one of the `assignments` ("key=value") sets `key`.
 bool assigns(const std::vector<std::string>& assignments, const std::string& key) {
-  return std::ranges::any_of(assignments,
-                             [&](const std::string& one) { return trimmed(one.substr(0, one.find('='))) == key; });
+  return std::ranges::any_of(assignments, [&](const std::string& assignment) {
+    return trimmed(assignment.substr(0, assignment.find('='))) == key;
+  });
 }
 
 }  // namespace

@@ -1,4 +1,4 @@
-// What only the caller may allow, because a file of settings may come from anybody.
+// Permissions that only the user's own arguments can grant, because a settings file may come from anybody.
 #pragma once
 
 #include <string>
@@ -17,13 +17,15 @@ struct DataRight {
 /// Returns the rights that `settings` use although no assignment `by_caller` ("key=value") has set them.
 std::vector<DataRight> ungranted_rights(const Settings& settings, const std::vector<std::string>& by_caller);
 
-/// Returns the error that asks for the flags of `rights`, which the file `origin` has; "" if there are none.
+/// Returns an error message that asks the user to pass the flags of `rights`, which the settings file `origin` needs.
+/// Returns "" if `rights` is empty.
 std::string rights_error(const std::vector<DataRight>& rights, const std::string& origin);
 
 /// Throws Error(kUsage) if `settings` need a plugin and none is loaded. Plugins run native code.
 void check_plugins(const Settings& settings, const std::string& origin);
 
-/// Calls download_model() if `name`, which the caller has given, names a model that find_model() would not download.
+/// Downloads the model `name`, which the user has asked for explicitly, unless it is one of the pinned models that
+/// find_model() downloads by itself. Does nothing if `name` is not a model name.
 void download_if_unpinned(const std::string& name);
 
 /// Calls download_if_unpinned() for the models that the assignments `by_caller` have put into `settings`.

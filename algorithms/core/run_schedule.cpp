@@ -10,7 +10,8 @@ namespace agon {
 
 RunSchedule::RunSchedule(int64_t planned, const std::string& changes) : changes_{{0, planned, 0}} {
   for (std::istringstream in(changes); !(in >> std::ws).eof();) {
-    int64_t after = 0, last = 0;
+    int64_t after = 0;
+    int64_t last = 0;
     if (char colon = 0; !(in >> after >> colon >> last) || colon != ':')
       fail(ErrorCode::kUsage, "run.rescheduled is \"{:.80}\", expected pairs such as \"120:900 400:750\"", changes);
     end_at(after, last);
@@ -18,9 +19,14 @@ RunSchedule::RunSchedule(int64_t planned, const std::string& changes) : changes_
 }
 
 int64_t RunSchedule::position(int64_t iteration) const {
-  const Change& c = *std::find_if(changes_.rbegin(), changes_.rend() - 1,
-                                  [&](const Change& c) { return c.after < std::min(iteration, c.last); });
-  return c.position + (iteration - c.after) * (changes_.front().last - c.position) / (c.last - c.after);
+  // Find the latest change before `iteration`, or else the plan. From there on, the remaining planned iterations are
+  // spread evenly over the remaining actual ones.
+  const Change& change = *std::find_if(changes_.rbegin(), changes_.rend() - 1, [&](const Change& candidate) {
+    return candidate.after < std::min(iteration, candidate.last);
+  });
+  const int64_t planned_left = changes_.front().last - change.position;
+  const int64_t actual_left = change.last - change.after;
+  return change.position + (iteration - change.after) * planned_left / actual_left;
 }
 
 int64_t RunSchedule::longest_after(int64_t iteration) const {

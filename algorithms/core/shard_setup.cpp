@@ -11,6 +11,7 @@
 namespace agon {
 namespace {
 
+/// Warns about each site whose reported number of samples is capped; see Sites::count_scales().
 void warn_about_capped_counts(const Sites& sites) {
   const std::vector<double> scales = sites.count_scales();
   for (size_t worker = 0; const DatasetMetadata& site : sites.metadata()) {
@@ -23,23 +24,26 @@ void warn_about_capped_counts(const Sites& sites) {
   }
 }
 
-/// Separates the channels of `shards` that the discriminators do not judge.
+/// Separates the channels of the conditions and of the masks from the images in `shards`.
 void split_off_channels(Shards& shards, const GeneratorSpec& spec) {
   shards.split_off_conditions(spec.condition_channels);
   shards.split_off_masks(spec.annotations.mask_channels());
 }
 
+/// Copies the samples of `data` that `partition` lists to the device, with their masks, conditions and attributes. For
+/// the built-in algorithms, attributes are normalized; a Program gets them as they are.
 std::unique_ptr<Shards> upload_shards(const TrainContext& context, const Dataset& data, const Partition& partition,
                                       std::vector<std::vector<int64_t>> class_counts,
                                       const std::optional<Shape>& conditions) {
   const AnnotationInfo& info = context.gan().generator.annotations;
   const GeneratorSpec& spec = context.gan().generator;
   // If only the masks are split off, the images need not be copied.
-  const bool keeps_apart = spec.condition_channels == 0 && data.annotations().masks && info.mask_channels() > 0;
-  const Dataset with_masks = with_mask_channels(data, info.mask_values, keeps_apart);
-  auto shards =
-      std::make_unique<Shards>(context.device(), keeps_apart ? data : with_masks, partition, std::move(class_counts));
-  if (keeps_apart)
+  const bool stores_masks_separately =
+      spec.condition_channels == 0 && data.annotations().masks && info.mask_channels() > 0;
+  const Dataset with_masks = with_mask_channels(data, info.mask_values, stores_masks_separately);
+  auto shards = std::make_unique<Shards>(context.device(), stores_masks_separately ? data : with_masks, partition,
+                                         std::move(class_counts));
+  if (stores_masks_separately)
     shards->set_masks(with_masks);
   else if (data.count() > 0)  // A server has no data of its sites, and so no channels of masks.
     split_off_channels(*shards, spec);

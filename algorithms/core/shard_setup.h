@@ -6,8 +6,8 @@
 
 namespace agon {
 
-/// Throws Error(kUsage) if a worker of `sites` cannot train. Warns on `rank` 0 about sites whose samples do not all
-/// count.
+/// Throws Error(kUsage) if a worker of `sites` has no samples. On `rank` 0, warns about sites whose reported number of
+/// samples is so large that it is capped.
 void check_sites(const Sites& sites, int rank);
 
 /// Uploads the samples of this process's workers, with their masks and conditions.

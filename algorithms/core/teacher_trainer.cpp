@@ -8,8 +8,10 @@
 namespace agon {
 namespace {
 
+// The local steps of each worker between two averagings of the teachers.
 constexpr int64_t kRoundSteps = 20;
 
+/// Registers the teacher's models: the workers' replicas, which train, or their average on the server.
 Model add_teachers(TrainContext& context, Place place, StateRegistry::Lifetime lifetime) {
   const GanConfig& gan = context.gan();
   ModelOptions options = supervised_options(1, gan.seed);
@@ -19,7 +21,8 @@ Model add_teachers(TrainContext& context, Place place, StateRegistry::Lifetime l
   std::vector<int64_t> workers;  // all that may ever own a model in this process
   for (int64_t n = 0; n < gan.workers; ++n)
     if (context.membership().rank_of(n) == context.world().processes().rank()) workers.push_back(n);
-  if (const int64_t max = context.state().fixed_models(); max > 0) workers.resize(std::min(max, std::ssize(workers)));
+  if (const int64_t max_models = context.state().fixed_models(); max_models > 0)
+    workers.resize(std::min(max_models, std::ssize(workers)));
   const Model model = context.add_model(place == Place::kServer ? "teacher" : "teachers", gan.teacher->network, options,
                                         place, workers, lifetime);
   if (place == Place::kWorkers) model.batched().set_replicas(std::ssize(context.membership().local_workers()));
@@ -39,15 +42,22 @@ TeacherTrainer::TeacherTrainer(TrainContext& context)
 
 void TeacherTrainer::iterate() {
   const int64_t rounds = (config_.steps + kRoundSteps - 1) / kRoundSteps;
-  const int64_t iterations = iterations_of(context_.settings()), now = context_.world().iteration();
-  const auto done_after = [&](int64_t iteration) { return std::min(iteration, iterations) * rounds / iterations; };
-  // A shortened run skips rounds, so that its iterations cost no more, but never the last.
-  const int64_t end = done_after(context_.schedule().position(now)),
-                count = std::max<int64_t>(done_after(now) - done_after(now - 1), now == context_.schedule().last());
+  const int64_t iterations = iterations_of(context_.settings());
+  const int64_t now = context_.world().iteration();
+  const auto rounds_done_after = [&](int64_t iteration) {
+    return std::min(iteration, iterations) * rounds / iterations;
+  };
+  // Run the rounds that are due in this iteration. If a deadline has shortened the run, some rounds are skipped, so
+  // that an iteration costs no more than planned. The last iteration always runs a round.
+  const int64_t end = rounds_done_after(context_.schedule().position(now));
+  const int64_t min_count = now == context_.schedule().last() ? 1 : 0;
+  const int64_t count = std::max<int64_t>(rounds_done_after(now) - rounds_done_after(now - 1), min_count);
   for (int64_t round = end - count; round < end; ++round)
     context_.rng().with_iteration(round + 1, [&] { run_round(round); });
-  const int64_t next = ((done_after(now) + 1) * iterations + rounds - 1) / rounds;
-  context_.trace().mark_change_at(done_after(now - 1) < done_after(now) ? now + 1 : std::max(next, now + 1));
+  // Tell dry runs, which skip identical iterations, when the cost of an iteration changes next.
+  const int64_t next_round_iteration = ((rounds_done_after(now) + 1) * iterations + rounds - 1) / rounds;
+  context_.trace().mark_change_at(
+      rounds_done_after(now - 1) < rounds_done_after(now) ? now + 1 : std::max(next_round_iteration, now + 1));
   if (now < context_.schedule().last()) context_.trace().mark_change_at(context_.schedule().last());
 }
 
@@ -60,7 +70,8 @@ void TeacherTrainer::run_round(int64_t round) {
   }
   for (int64_t l = 0; l < std::min(kRoundSteps, config_.steps - round * kRoundSteps); ++l) {
     const auto key = [&](RandomStream stream) { return world.rng().worker_key(stream, static_cast<uint32_t>(l)); };
-    // Several classes of a mask may stand for left and right, and an image's class may depend on its direction.
+    // Flip only for binary masks: several mask classes may stand for left and right, and an image's class may depend on
+    // its orientation.
     SupervisedBatch batch{.images = {.batch = config_.batch, .shape = task.image},
                           .flips = task.classes == 0 && task.mask_channels == 1};
     scratch_.release();

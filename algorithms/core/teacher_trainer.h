@@ -20,6 +20,7 @@ class TeacherTrainer {
   GeneratorWeights weights() const;
 
  private:
+  /// Runs one round of FedAvg: the workers take their local steps, and the server averages their teachers.
   void run_round(int64_t round);
 
   TrainContext& context_;

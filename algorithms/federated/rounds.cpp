@@ -8,12 +8,15 @@
 namespace agon {
 namespace {
 
+/// Returns the iterations per communication round, or 0 if there are no rounds.
 int64_t read_round_length(const TrainContext& context) {
   const auto& options = context.settings().get<RoundOptions>();
   if (options.iterations > 0) return options.iterations;
   return epoch_iterations(context.gan().mean_shard_size(), options.epochs, context.gan().batch);
 }
 
+/// Returns how many workers a process trains at a time, or 0 for all at once. Throws Error(kUsage) for settings that
+/// training in chunks does not support.
 int64_t read_chunk_size(const TrainContext& context) {
   const auto& options = context.settings().get<RoundOptions>();
   const int64_t chunk_size = options.workers_per_chunk;
@@ -48,6 +51,8 @@ RoundGans::RoundGans(TrainContext& context, Route route, bool restarts)
   if (route == Route::kServer) {
     aggregation_.emplace(context, gan_.workers, "round");
     average_generator_ = gan_.add_generator(Place::kServer, {.name = "average", .trains = false});
+    // The server keeps the discriminators' average only to restart from it, or to validate or robustly aggregate
+    // models.
     if (restarts || context.world().screening() || aggregation_->rule() != Aggregation::Rule::kMean)
       average_discriminator_ =
           gan_.add_discriminator(Place::kServer, {.name = "average discriminator", .trains = false});
@@ -66,14 +71,16 @@ GanModelOptions RoundGans::model_options() const {
 
 bool RoundGans::train_step() {
   World& world = context_.world();
-  const bool due = world.every(round_length_), last = world.iteration() == context_.schedule().last();
+  const bool ends_round = world.every(round_length_);
+  const bool ends_run = world.iteration() == context_.schedule().last();
   if (!stored_) {
     gan_.train(G_, D_);
   } else {
-    if (due || last) train_in_chunks();
-    if (!last) world.trace().mark_change_at(context_.schedule().last());
+    // In chunks, all iterations of a round run at its end.
+    if (ends_round || ends_run) train_in_chunks();
+    if (!ends_run) world.trace().mark_change_at(context_.schedule().last());
   }
-  return due;
+  return ends_round;
 }
 
 void RoundGans::train_in_chunks() {
@@ -99,7 +106,7 @@ void RoundGans::end_round(const std::function<void(const Model&, bool)>& mix) {
     for (const bool are_generators : {true, false}) {
       const Model& models = are_generators ? generators() : discriminators();
       mix(models, are_generators);
-      // This applies also to a worker at which nothing has arrived.
+      // Workers that have received no model reset their optimizers too.
       if (optimizer_state_ == OptimizerState::kReset && !stored_) models.batched().optimizer().reset();
     }
   });
@@ -113,14 +120,15 @@ void RoundGans::mix(const Mixing& generators, const Mixing& discriminators) {
 }
 
 void RoundGans::average(const Mixing& matrix, int64_t clients) {
-  const bool transfers = optimizer_state_ == OptimizerState::kTransfer;
-  const AverageOptions options{transfers, model_precision_, aggregation_->over(clients)};
+  const bool transfers_optimizer_state = optimizer_state_ == OptimizerState::kTransfer;
+  const AverageOptions options{transfers_optimizer_state, model_precision_, aggregation_->over(clients)};
   end_round([&](const Model& models, bool are_generators) {
     if (const std::optional<Model>& server = are_generators ? average_generator_ : average_discriminator_)
       context_.world().average(models, matrix, *server, options);
     else
-      context_.world().mix(models, matrix,
-                           {Route::kServer, transfers ? optimizer_state_ : OptimizerState::kKeep, model_precision_});
+      context_.world().mix(
+          models, matrix,
+          {Route::kServer, transfers_optimizer_state ? optimizer_state_ : OptimizerState::kKeep, model_precision_});
   });
 }
 

@@ -67,24 +67,25 @@ std::vector<int64_t> balanced_sample(double fraction, const std::vector<int64_t>
                                      const std::vector<std::vector<int64_t>>& class_counts,
                                      std::vector<int64_t>& turns) {
   std::vector<int64_t> seen(class_counts.front().size());  // samples trained on so far, per class
-  const auto count = [&](int64_t device, int64_t times) {
+  const auto add_turns = [&](int64_t device, int64_t times) {
     for (size_t y = 0; y < seen.size(); ++y) seen[y] += times * class_counts[device][y];
   };
-  for (int64_t i = 0; i < std::ssize(turns); ++i) count(i, turns[i]);
+  for (int64_t i = 0; i < std::ssize(turns); ++i) add_turns(i, turns[i]);
   // Prefer a device that has the least-seen class; break ties by fewest turns.
   const auto priority = [&](int64_t device) {
     const auto at = static_cast<size_t>(device);
-    int64_t min = INT64_MAX;
+    int64_t fewest_seen = INT64_MAX;
     for (size_t y = 0; y < seen.size(); ++y)
-      if (class_counts[at][y] > 0) min = std::min(min, seen[y]);
-    return std::pair(min, turns[at]);
+      if (class_counts[at][y] > 0) fewest_seen = std::min(fewest_seen, seen[y]);
+    return std::pair(fewest_seen, turns[at]);
   };
-  std::vector<int64_t> candidates = alive, chosen;
+  std::vector<int64_t> candidates = alive;
+  std::vector<int64_t> chosen;
   for (int64_t left = selected_count(fraction, std::ssize(alive)); left > 0; --left) {
     const auto next = std::min_element(candidates.begin(), candidates.end(),
                                        [&](int64_t a, int64_t b) { return priority(a) < priority(b); });
     chosen.push_back(*next);
-    count(*next, 1);
+    add_turns(*next, 1);
     ++turns[*next];
     candidates.erase(next);
   }
@@ -97,7 +98,10 @@ BalancedSchedule::BalancedSchedule(TrainContext& context, double fraction)
   context.state().add_per_worker("turns", turns_);
   context.state().add(
       "devices", [this] { return nlohmann::json(clients_); },
-      [this](const UntrustedJson& saved) { std::ranges::sort(clients_ = saved.worker_ids(context_.gan().workers)); });
+      [this](const UntrustedJson& saved) {
+        clients_ = saved.worker_ids(context_.gan().workers);
+        std::ranges::sort(clients_);
+      });
   begin(next());
 }
 
@@ -112,11 +116,12 @@ std::vector<int64_t> BalancedSchedule::next() const {
 }
 
 void BalancedSchedule::add_clients(const std::vector<int64_t>& clients) {
-  int64_t min = INT64_MAX;  // fewest turns among the other devices
+  int64_t fewest_turns = INT64_MAX;  // fewest turns among the other devices
   for (const int64_t device : context_.membership().alive())
-    if (std::find(clients.begin(), clients.end(), device) == clients.end()) min = std::min(min, turns_[device]);
-  if (min == INT64_MAX) return;
-  for (const int64_t device : clients) turns_[device] = std::max(turns_[device], min);
+    if (std::find(clients.begin(), clients.end(), device) == clients.end())
+      fewest_turns = std::min(fewest_turns, turns_[device]);
+  if (fewest_turns == INT64_MAX) return;
+  for (const int64_t device : clients) turns_[device] = std::max(turns_[device], fewest_turns);
 }
 
 void BalancedSchedule::begin(std::vector<int64_t> clients) {

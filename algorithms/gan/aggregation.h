@@ -32,13 +32,15 @@ struct AggregationOptions {
 /// Holds the rule by which the server aggregates feedback or models, and checks that it has enough workers.
 class RobustAggregation {
  public:
-  /// Reads the keys. `workers` take part in each `unit`, which is "batch" or "round". Throws Error(kUsage) if they are
-  /// too few for the tolerance, which is `default_tolerance` if its key is 0.
+  /// Reads AggregationOptions. `workers` is the number of workers whose values are aggregated for each `unit`, "batch"
+  /// or "round". `default_tolerance` applies if algorithm.byzantine_tolerance is 0. Throws Error(kUsage) if there are
+  /// too few workers for that tolerance.
   RobustAggregation(const TrainContext& context, int64_t workers, std::string unit, int64_t default_tolerance = 1);
 
   /// Returns the rule.
   Aggregation::Rule rule() const { return aggregation_.rule; }
-  /// Returns the rule and its tolerance for a unit with `workers`. Warns once if these have become too few.
+  /// Returns the rule and its tolerance, for aggregating over `workers` workers. Warns once if failures have left too
+  /// few.
   Aggregation over(int64_t workers);
 
  private:

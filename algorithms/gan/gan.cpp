@@ -22,7 +22,8 @@ std::pair<Samples, Samples> halves(const Samples& both) {
   return result;
 }
 
-/// Returns a value whose sum is that of the first channels of some `outputs`.
+/// Returns the real/fake logits (channel 0) of the `outputs` at `indices`, for a gradient penalty. Several outputs
+/// are summed to one number, which has the same gradient as the sum of all their logits.
 Value first_channels(const std::vector<Value>& outputs, const std::vector<size_t>& indices) {
   if (indices.size() == 1) return outputs[indices[0]].narrow(Dim::kChannels, 0, 1);
   Value sum;
@@ -48,15 +49,15 @@ Model Gan::add_model(const std::string& kind, std::shared_ptr<const Network> net
                      const GanModelOptions& options) const {
   const std::string& name = options.name;
   model.trains = options.trains;
+  // An additional model that trains gets its own initial weights, from a random stream that depends on its name.
   if (!name.empty() && options.trains) model.init_stream = static_cast<uint32_t>(checksum64(name.data(), name.size()));
   std::vector<int64_t> owners = context_.membership().local_workers();
-  const int64_t present = std::ssize(owners);
+  const int64_t local_count = std::ssize(owners);
   if (options.replicas > 0) owners.resize(options.replicas);
-  const Model added = context_.add_model(!name.empty()             ? name
-                                         : place == Place::kServer ? kind
-                                                                   : kind + "s",
-                                         std::move(network), model, place, owners, options.lifetime);
-  if (place == Place::kWorkers && present < options.replicas) added.batched().set_replicas(present);
+  std::string registered_name = name;
+  if (name.empty()) registered_name = place == Place::kServer ? kind : kind + "s";
+  const Model added = context_.add_model(registered_name, std::move(network), model, place, owners, options.lifetime);
+  if (place == Place::kWorkers && local_count < options.replicas) added.batched().set_replicas(local_count);
   return added;
 }
 
@@ -88,11 +89,15 @@ double Gan::burn_in_factor(double first, double last) const {
 void Gan::cache_features() {
   if (!uses_backbone() || cached_bytes_per_sample() == 0) return;
   if (context_.shards().feature_shapes().empty()) context_.shards().cache_features(split->backbone, batch, precision);
+  // Add the FLOPs of filling the cache to the cost trace, once for each group of workers that train together.
   CostTrace& trace = context_.trace();
   if (context_.schedule().position(trace.iteration() - 1) >= backbone_start) return;  // not again after a resume
-  const std::vector<int64_t> active = trace.active_workers();
-  if (active.empty() || !charged_.insert(active.front()).second) return;
-  const int64_t shards = algorithm_of(context_.settings()).takes_turns ? workers : 1;  // One is charged for all.
+  const std::vector<int64_t> computing_workers = trace.active_workers();
+  if (computing_workers.empty()) return;
+  const bool is_first_time = charged_.insert(computing_workers.front()).second;
+  if (!is_first_time) return;
+  // If the workers take turns, the current one is charged for the shards of all.
+  const int64_t shards = algorithm_of(context_.settings()).takes_turns ? workers : 1;
   const double flops = static_cast<double>(shards) * mean_shard_size() * count_flops(split->backbone).forward;
   trace.record_compute(/*by_server=*/false, discriminator->name(), flops, 0);
 }
@@ -153,7 +158,8 @@ Value Gan::with_penalties(Value loss, const Model& D, const Samples& both, int64
     if (entry.every > 1) context_.trace().mark_change_every(entry.every);
     if (step % entry.every != 0) continue;
     std::vector<size_t> outputs = entry.outputs;
-    if (split) std::iota(outputs.begin(), outputs.end(), 0);  // They are those of its part.
+    // With a split discriminator, the penalty runs only entry.part, whose outputs are numbered from 0.
+    if (split) std::iota(outputs.begin(), outputs.end(), 0);
     const auto critic = [&](const Samples& x) {
       const int64_t groups = x.images.batch() == both.images.batch() ? 2 : 1;
       return first_channels(discriminate(D, split ? entry.part : nullptr, x, groups, key), outputs);
@@ -168,9 +174,10 @@ Value Gan::with_penalties(Value loss, const Model& D, const Samples& both, int64
 
 Samples Gan::real_with_features(const Model& D, const Samples& real) const {
   if (!real.features.empty() || !uses_backbone()) return real;
-  const bool is_known = last_real_.images.defined() && &last_real_.images.impl() == &real.images.impl() &&
-                        last_real_.features.front().impl().scope == D.impl().tape->scope().id;
-  if (is_known) return last_real_;
+  // Reuse the last result if it is for the same images, and from the same scope of the autograd tape.
+  const bool is_cached = last_real_.images.defined() && &last_real_.images.impl() == &real.images.impl() &&
+                         last_real_.features.front().impl().scope == D.impl().tape->scope().id;
+  if (is_cached) return last_real_;
   last_real_ = {};  // frees its memory first
   last_real_ = with_features(D, real);
   for (Value& feature : last_real_.features) feature = feature.detach();  // This frees the backbone's activations.
@@ -184,10 +191,12 @@ Value Gan::discriminator_loss(const Model& D, const Samples& real, const Samples
     fail(ErrorCode::kUsage, "discriminator_loss() expected batches of equal size, got {} and {}",
          shape_text(real.images), shape_text(fake.images));
   const KeyOverride keys(tape, options.keys);
-  Samples first = real_with_features(D, real);
-  if (!discriminator->takes_labels()) first.labels = {};
-  const Samples both = cat(first, with_features(D, fake));
-  std::vector<Value> on_real, on_fake;
+  Samples real_inputs = real_with_features(D, real);
+  if (!discriminator->takes_labels()) real_inputs.labels = {};
+  // One forward pass covers both batches, in two groups with separate batch statistics.
+  const Samples both = cat(real_inputs, with_features(D, fake));
+  std::vector<Value> on_real;
+  std::vector<Value> on_fake;
   for (const Value& output :
        discriminate(D, current_part(), both, /*groups=*/2, tape.next_key(RandomStream::kDropout))) {
     const std::vector<Value> parts = output.chunk(2);

@@ -11,9 +11,10 @@ namespace agon {
 
 /// Configures Gan::add_generator() and Gan::add_discriminator().
 struct GanModelOptions {
-  std::string name = "";  ///< in checkpoints, of an additional model; if that trains, it gets its own initial weights
-  bool trains = true;     ///< false: it only holds weights, or makes forward passes
-  int64_t replicas = 0;   ///< the most that this process holds at a time; 0: one for each local worker
+  /// Names an additional model in checkpoints. If it trains, it also gets initial weights of its own.
+  std::string name = "";
+  bool trains = true;    ///< false: it only holds weights, or makes forward passes
+  int64_t replicas = 0;  ///< the most replicas that this process holds at a time; 0: one for each local worker
   StateRegistry::Lifetime lifetime = StateRegistry::Lifetime::kRun;
 };
 
@@ -23,19 +24,19 @@ struct GenerateOptions {
   int64_t groups = 1;     ///< equal parts with separate batch statistics
   Value labels = {};      ///< [batch]; uniformly drawn by default
   Value conditions = {};  ///< [batch, ...], if the generator takes them
-  KeySource keys = {};    ///< of the latents, the labels and dropout
+  KeySource keys = {};    ///< random keys of the latents, the labels and dropout
 };
 
 /// Configures the losses of a Gan.
 struct LossOptions {
-  int64_t step = 0;         ///< counts the discriminator's steps from 1, for lazy penalties; 0: they count iterations
-  KeySource keys = {};      ///< of augmentation, dropout and penalties
+  int64_t step = 0;         ///< number of this discriminator step, from 1, for lazy penalties; 0: use the iteration
+  KeySource keys = {};      ///< random keys of augmentation, dropout and penalties
   Term::Loss loss = {};     ///< replaces the generator's part of gan.loss
   Value* logits = nullptr;  ///< receives the discriminator's first output in the generator's loss
 };
 
 /// Provides the GAN that a run's settings describe, as functions of values: its models, its data, and its losses with
-/// all terms, penalties and heads (Goodfellow et al. 2014). In shapes, b is the batch size.
+/// all terms, penalties and feature discriminators (Goodfellow et al. 2014). In shapes, b is the batch size.
 class Gan : public GanConfig {
  public:
   /// Keeps a reference to `context`, and adds the metrics kDiscriminatorLoss and kGeneratorLoss.
@@ -46,14 +47,15 @@ class Gan : public GanConfig {
   /// Returns a new discriminator, like add_generator().
   Model add_discriminator(Place place, const GanModelOptions& options = {}) const;
 
-  /// Returns each worker's next real batch [b, ...], as DataLoader::next() does. An iteration has L of them.
+  /// Returns each worker's next real batch [b, ...], as DataLoader::next() does. An iteration has
+  /// algorithm.local_steps of them.
   Samples next_batch(const KeySource& keys = {});
   /// Returns G(z) for new latents z, with its labels and conditions. Throws Error(kUsage) if it lacks conditions.
   Samples generate(const Model& G, const GenerateOptions& options = {}) const;
   /// Calls generate() with the conditions of `real` and their labels, if the generator takes conditions.
   Samples generate_for(const Model& G, const Samples& real) const;
-  /// Returns `x` with the features of the discriminator's frozen backbone, if that is in use. The losses compute what
-  /// is missing, so this only saves time for a batch that goes into several of them.
+  /// Returns `x` with the features of the discriminator's frozen backbone, if that is in use. The losses compute
+  /// missing features themselves, so calling this only saves time for a batch that goes into several losses.
   Samples with_features(const Model& D, Samples x) const;
 
   /// Returns the loss of the workers' discriminators on a real and a generated batch [b, ...], with the penalties that
@@ -66,13 +68,13 @@ class Gan : public GanConfig {
   void train(const Model& G, const Model& D);
 
  private:
-  /// Works like with_features(), but returns constants, and computes them once for both losses.
+  /// Works like with_features(), but detaches the features, and caches them so that both losses can use them.
   Samples real_with_features(const Model& D, const Samples& real) const;
   Model add_model(const std::string& kind, std::shared_ptr<const Network> network, ModelOptions model, Place place,
                   const GanModelOptions& options) const;
   /// Returns whether the discriminator has a frozen backbone, and backbone_start has come.
   bool uses_backbone() const;
-  /// Returns the terms on those outputs that the discriminator computes now.
+  /// Returns the objective of this iteration. Before backbone_start, it lacks the terms of the feature discriminators.
   const Objective& current_objective() const { return split && !uses_backbone() ? early_objective_ : objective; }
   /// Returns BurnIn::factor() for this iteration of the run.
   double burn_in_factor(double first, double last) const;
@@ -83,11 +85,11 @@ class Gan : public GanConfig {
   std::shared_ptr<const Network> current_part() const;
   /// Returns `loss` plus the penalties that are due at `step`, on the real and then the generated half of `both`.
   Value with_penalties(Value loss, const Model& D, const Samples& both, int64_t step) const;
-  /// Fills the cache of the real samples' features, and charges the workers for it, if that is due.
+  /// Fills the cache of the real samples' backbone features on first use, and records its FLOPs in the cost trace.
   void cache_features();
 
   TrainContext& context_;
-  mutable Samples last_real_;  // of real_with_features()
+  mutable Samples last_real_;  // the last result of real_with_features()
   const DataLoader data_;
   const Objective early_objective_;  // before backbone_start
   const Metric discriminator_loss_, generator_loss_, server_generator_loss_;

@@ -15,7 +15,8 @@
 namespace agon {
 namespace {
 
-constexpr uint32_t kDraws = 3;  // of an attempt: the latent vector, the member of a mixture, and the attributes
+// Each attempt at a sample uses three random draws: for the latent vector, the member of a mixture, and the attributes.
+constexpr uint32_t kDraws = 3;
 
 std::vector<uint32_t> sample_indices(int64_t first, int64_t count) {
   std::vector<uint32_t> indices(count);
@@ -50,15 +51,17 @@ void Generator::set(std::vector<MixtureComponent> mixture) {
 void Generator::set_teacher(std::shared_ptr<Teacher> teacher) {
   if (teacher) {
     const SupervisedTask& task = teacher->task();
-    if (!spec_.has_teacher || task.image != spec_.sample || (task.classes > 0 && task.classes != spec_.classes) ||
-        task.mask_channels != spec_.annotations.mask_channels())
+    const bool classes_fit = task.classes <= 0 || task.classes == spec_.classes;
+    const bool masks_fit = task.mask_channels == spec_.annotations.mask_channels();
+    if (!spec_.has_teacher || task.image != spec_.sample || !classes_fit || !masks_fit)
       fail(
           ErrorCode::kData,
           "expected a teacher for {} with {} classes and {} mask channels, found one for {} with {} and {}; use the {} "
           "of the generator's run",
           spec_.sample.text(), spec_.classes, spec_.annotations.mask_channels(), task.image.text(), task.classes,
           task.mask_channels, kTeacherFile);
-  } else if (std::exchange(spec_.has_teacher, false)) {
+  } else if (spec_.has_teacher) {
+    spec_.has_teacher = false;
     spec_.annotations.mask_values.clear();
   }
   teacher_ = std::move(teacher);
@@ -89,7 +92,11 @@ GeneratorWeights Generator::recalibrate(GeneratorWeights weights) {
   for (int32_t pass = 0; has_batch_norm && pass < kPasses; ++pass) {
     std::vector<int32_t> labels(batch, 0);
     for (int32_t i = 0; i < batch && spec_.classes > 0; ++i) labels[i] = static_cast<int32_t>(label_of(pass, i));
-    prepare({labels, sample_indices(pass * batch, batch), 0, RandomStream::kEvaluation, 0});
+    prepare({.labels = labels,
+             .indices = sample_indices(pass * batch, batch),
+             .seed = 0,
+             .stream = RandomStream::kEvaluation,
+             .iteration = 0});
     forward(/*calibration_momentum=*/1.f / static_cast<float>(pass + 1));  // cumulative mean over the passes
   }
   weights.state = model_->replica_state(0);
@@ -127,13 +134,13 @@ void Generator::prepare_attributes(const Draw& draw, std::vector<Record>& record
   const AnnotationInfo& info = spec_.annotations;
   std::vector<float> values;
   for (int64_t i = 0; i < std::ssize(records); ++i) {
-    std::vector<float>& own = records[i].attributes;
-    own = info.draw(spec_.classes > 0 ? draw.labels[i] : -1, fixed_attributes_,
-                    HostRandom(draw.seed, draw.stream, draw.indices[i], draw.iteration, /*draw=*/2));
-    for (size_t a = 0; a < own.size(); ++a) {
+    std::vector<float>& attributes = records[i].attributes;
+    attributes = info.draw(spec_.classes > 0 ? draw.labels[i] : -1, fixed_attributes_,
+                           HostRandom(draw.seed, draw.stream, draw.indices[i], draw.iteration, /*draw=*/2));
+    for (size_t a = 0; a < attributes.size(); ++a) {
       const bool comes_with_latents = !latents_.attributes.empty() && !fixed_attributes_.contains(a);
-      if (comes_with_latents) own[a] = latents_.attributes.at(draw.indices[i] * own.size() + a);
-      values.push_back(info.attributes[a].normalize(own[a]));
+      if (comes_with_latents) attributes[a] = latents_.attributes.at(draw.indices[i] * attributes.size() + a);
+      values.push_back(info.attributes[a].normalize(attributes[a]));
     }
   }
   conditions_.set(values);
@@ -152,11 +159,11 @@ void Generator::prepare_conditions(const Draw& draw, const Shape& shape) {
 void Generator::prepare_noise(const Draw& draw, std::vector<Record>& records) {
   const int64_t count = std::ssize(draw.labels);
   const int64_t latent = spec_.latent;
-  if (const std::vector<float>& given = latents_.vectors; !given.empty()) {
+  if (const std::vector<float>& vectors = latents_.vectors; !vectors.empty()) {
     const int64_t first = draw.indices.front();
-    if ((first + count) * latent > std::ssize(given))
-      fail(ErrorCode::kUsage, "expected {} latent vectors, got {}", first + count, std::ssize(given) / latent);
-    noise_.set(std::span(given).subspan(first * latent, count * latent));
+    if ((first + count) * latent > std::ssize(vectors))
+      fail(ErrorCode::kUsage, "expected {} latent vectors, got {}", first + count, std::ssize(vectors) / latent);
+    noise_.set(std::span(vectors).subspan(first * latent, count * latent));
   } else {
     device_->run(ops::RandomFill{
         count,
@@ -172,8 +179,10 @@ void Generator::prepare_noise(const Draw& draw, std::vector<Record>& records) {
 Latents Generator::draw_latents(const std::vector<int32_t>& labels, uint64_t seed) {
   Latents drawn;
   const int64_t chunk = chunk_size();
-  for (int64_t first = 0, count = std::ssize(labels); first < count; first += chunk) {
+  const int64_t count = std::ssize(labels);
+  for (int64_t first = 0; first < count; first += chunk) {
     const std::vector<int32_t> part(labels.begin() + first, labels.begin() + std::min(count, first + chunk));
+    // With rejection sampling, only generating the samples tells which latent vectors are accepted.
     if (teacher_ && attempts_ > 1)
       sample(part, seed, RandomStream::kSampling, 0, first);
     else
@@ -198,12 +207,14 @@ Tensor Generator::sample(const std::vector<int32_t>& labels, uint64_t seed, Rand
   const Tensor samples = generate({labels, sample_indices(first, count), seed, stream, iteration}, records_);
   if (!teacher_ || attempts_ == 1 || !latents_.vectors.empty()) return samples;
 
-  // Rejection sampling. A sample that is never accepted stays as it was first drawn.
+  // Rejection sampling: redraw the samples to which the teacher gives another class than the requested one. A sample
+  // that is never accepted stays as it was first drawn.
   const size_t bytes = spec_.sample.size() * sizeof(float);
   accepted_ = TensorBuffer(device_, 1, count, spec_.sample);
   device_->copy(accepted_.view().data, samples.data, count * bytes);
   for (uint32_t attempt = 1; attempt < attempts_; ++attempt) {
-    Draw rejected{{}, {}, seed, stream, iteration, attempt};
+    Draw rejected{
+        .labels = {}, .indices = {}, .seed = seed, .stream = stream, .iteration = iteration, .attempt = attempt};
     for (int64_t i = 0; i < count; ++i) {
       if (records_[i].label == labels[i]) continue;
       rejected.labels.push_back(labels[i]);
@@ -212,11 +223,11 @@ Tensor Generator::sample(const std::vector<int32_t>& labels, uint64_t seed, Rand
     if (rejected.labels.empty()) break;
     device_->synchronize();  // before the buffers of the last attempt are freed
     std::vector<Record> records;
-    const Tensor again = generate(rejected, records);
-    for (int64_t j = 0; j < again.batch; ++j) {
+    const Tensor redrawn = generate(rejected, records);
+    for (int64_t j = 0; j < redrawn.batch; ++j) {
       if (records[j].label != rejected.labels[j]) continue;
       const int64_t i = rejected.indices[j] - first;
-      device_->copy(accepted_.view().rows(i, 1).data, again.rows(j, 1).data, bytes);
+      device_->copy(accepted_.view().rows(i, 1).data, redrawn.rows(j, 1).data, bytes);
       records_[i] = std::move(records[j]);
     }
   }
@@ -228,6 +239,7 @@ Tensor Generator::generate(const Draw& draw, std::vector<Record>& records) {
   const Tensor output = mixture_.size() == 1 ? forward() : forward_mixture(draw);
   if (teacher_) ask_teacher(output, records);
   if (spec_.sample == spec_.network->output()) return output;
+  // The network's output differs from a sample: move its mask channels to the records, and append the condition.
   if (spec_.generated_mask_channels() > 0)
     for (int64_t i = 0; i < output.batch; ++i)
       records[i].mask =
@@ -244,7 +256,7 @@ Tensor Generator::generate(const Draw& draw, std::vector<Record>& records) {
 
 void Generator::ask_teacher(const Tensor& samples, std::vector<Record>& records) {
   std::vector<float> images = to_host(*device_, samples);
-  if (spec_.units.empty())  // as images() returns them
+  if (spec_.units.empty())  // Round to 8 bits, so that the teacher sees what images() returns.
     for (float& value : images) value = static_cast<float>(to_pixel(value)) / 127.5f - 1;
   const Teacher::Logits logits = teacher_->logits(images);
   const SupervisedTask& task = teacher_->task();
@@ -257,7 +269,8 @@ void Generator::ask_teacher(const Tensor& samples, std::vector<Record>& records)
     if (task.classes > 0) {
       record.soft_labels = soft_labels_of(std::span(logits.classes).subspan(i * task.classes, task.classes));
       record.label = static_cast<int32_t>(std::ranges::max_element(record.soft_labels) - record.soft_labels.begin());
-    } else if (spec_.has_foreground_classes()) {  // The data may lack the class of the mask.
+    } else if (spec_.has_foreground_classes()) {
+      // The class follows from the mask. If the data have no such class, ~label marks the sample as rejected.
       const auto found = std::ranges::find(spec_.class_names, foreground_class(record.mask, mask_values));
       record.label =
           found == spec_.class_names.end() ? ~record.label : static_cast<int32_t>(found - spec_.class_names.begin());
@@ -278,27 +291,30 @@ void Generator::append_annotations(SampleAnnotations& annotations) const {
   }
 }
 
-// Each member generates the whole batch, and its own samples are kept.
+// Each member generates the whole batch, and only the samples that were assigned to it are kept.
 Tensor Generator::forward_mixture(const Draw& draw) {
   const int64_t count = labels_.view().batch;
   double total = 0;
   for (const MixtureComponent& member : mixture_) total += member.weight;
-  std::vector<size_t> from;
+  std::vector<size_t> member_of_sample;
   for (const uint32_t index : draw.indices) {
     double u =
         HostRandom(draw.seed, draw.stream, index, draw.iteration, /*draw=*/kDraws * draw.attempt + 1).uniform() * total;
     size_t member = 0;
-    while (member + 1 < mixture_.size() && u >= mixture_[member].weight) u -= mixture_[member++].weight;
-    from.push_back(member);
+    while (member + 1 < mixture_.size() && u >= mixture_[member].weight) {
+      u -= mixture_[member].weight;
+      ++member;
+    }
+    member_of_sample.push_back(member);
   }
   mixed_ = TensorBuffer(device_, 1, count, spec_.network->output());
   const auto size = static_cast<size_t>(spec_.network->output().size());
   for (size_t member = 0; member < mixture_.size(); ++member) {
-    if (std::find(from.begin(), from.end(), member) == from.end()) continue;
+    if (std::find(member_of_sample.begin(), member_of_sample.end(), member) == member_of_sample.end()) continue;
     load(mixture_[member].generator);
     const Tensor generated = forward();
-    for (size_t i = 0; i < from.size(); ++i)
-      if (from[i] == member)
+    for (size_t i = 0; i < member_of_sample.size(); ++i)
+      if (member_of_sample[i] == member)
         device_->copy(mixed_.view().data + i * size, generated.data + i * size, size * sizeof(float));
   }
   return mixed_;
@@ -318,12 +334,12 @@ int64_t Generator::chunk_size() const {
 
 std::vector<uint8_t> Generator::images(const std::vector<int32_t>& labels, uint64_t seed, RandomStream stream,
                                        uint64_t iteration, SampleAnnotations* annotations) {
-  const size_t max = chunk_size();
+  const size_t max_chunk = chunk_size();
   std::vector<uint8_t> images;
-  for (size_t begin = 0; begin < labels.size(); begin += max) {
+  for (size_t begin = 0; begin < labels.size(); begin += max_chunk) {
     const std::vector<int32_t> chunk(
         labels.begin() + static_cast<std::ptrdiff_t>(begin),
-        labels.begin() + static_cast<std::ptrdiff_t>(std::min(labels.size(), begin + max)));
+        labels.begin() + static_cast<std::ptrdiff_t>(std::min(labels.size(), begin + max_chunk)));
     const Tensor x = sample(chunk, seed, stream, iteration, static_cast<int64_t>(begin));
     if (annotations) append_annotations(*annotations);
     for (const float v : to_host<float>(*device_, x.data, x.size_per_replica())) {
@@ -339,6 +355,7 @@ ConditionSource detail::conditions_of(const Dataset& data, const GeneratorSpec& 
   if (channels == 0 || data.count() == 0) return {};
   return [data, channels](int64_t index, float* condition) {
     const int64_t pixels = data.height() * data.width();
+    // The condition is the last channels of a sample [C, H, W]. It is written as [H, W, channels].
     const int64_t begin = (index % data.count() + 1) * data.values_per_item() - channels * pixels;
     for (int64_t i = 0; i < channels * pixels; ++i)
       condition[i % pixels * channels + i / pixels] =

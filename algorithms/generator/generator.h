@@ -21,12 +21,12 @@ using ConditionSource = std::function<void(int64_t index, float* condition)>;
 
 /// Describes a trained generator apart from its weights: its network, and what sampling and saving need beyond that.
 struct SamplingSpec : GeneratorSpec {
-  SampleUnits units = {};           ///< of the float arrays that it was trained on; empty for images
+  SampleUnits units = {};           ///< units of the float training data; empty for images
   PixelInfo pixels = {};            ///< what the pixels of the training images meant, such as their window
   std::string provenance = {};      ///< JSON: its training data; empty if unknown
   ConditionSource conditions = {};  ///< for sampling with `condition_channels`; not saved
-  int64_t iterations_done = 0;      ///< of an unfinished run
-  int64_t iterations_planned = 0;   ///< of an unfinished run; otherwise 0
+  int64_t iterations_done = 0;      ///< iterations completed, if the run is unfinished; otherwise 0
+  int64_t iterations_planned = 0;   ///< iterations planned, if the run is unfinished; otherwise 0
   int64_t cut_from = 0;  ///< the iterations that were planned first, if a deadline has cut most of them; otherwise 0
   int64_t cut_to = 0;    ///< the iterations that the deadline has left
 };
@@ -40,13 +40,13 @@ struct MixtureComponent {
 /// Holds the inputs that, with their labels, determine a generator's samples.
 struct Latents {
   std::vector<float> vectors;     ///< [count, GeneratorSpec::latent]
-  std::vector<float> attributes;  ///< [count, A], in their own units; may be empty
+  std::vector<float> attributes;  ///< [count, number of attributes], not normalized; may be empty
 };
 
-/// Holds what belongs to generated samples beside their pixels.
+/// Holds the labels, masks and attributes of generated samples.
 struct SampleAnnotations : Annotations {
-  std::vector<int32_t> labels =
-      {};  ///< [count]: the teacher's, or else those that were asked for; empty without classes
+  /// [count]: the teacher's labels or, without a teacher, the requested ones. Empty without classes.
+  std::vector<int32_t> labels = {};
 };
 
 /// Samples from, saves and exports a trained generator or a mixture of generators. Inference only.
@@ -66,11 +66,15 @@ class Generator {
   /// mixture start with "members.0.", "members.1.", ..., and its weights are in the metadata entry "mixture".
   void save(const std::string& path) const;
   /// Atomically writes an ONNX model. Throws Error(kUsage) if a layer cannot be exported.
-  ///   `noise` [n, latent], `label` [n] (int64) and `condition` [n, C', H, W], as far as it takes them
-  ///   -> `image` [n, C, H, W] in [-1, 1] and, if it draws masks itself, `mask` [n, classes - 1, H, W]: a pixel belongs
-  ///   to the class with the largest value, or to the background if none is above 0
-  /// Attributes are a `condition` [n, A]; see AnnotationInfo::Attribute::normalize(). H and W follow those of an image
-  /// that is the condition, if the layers allow it.
+  ///
+  /// Inputs, each only if the generator takes it:
+  ///   noise      [n, latent]
+  ///   label      [n], int64
+  ///   condition  an image [n, C', H, W], or attributes [n, A] (see AnnotationInfo::Attribute::normalize())
+  /// Outputs:
+  ///   image      [n, C, H, W] in [-1, 1]; H and W follow those of an image condition, if the layers allow it
+  ///   mask       [n, classes - 1, H, W], if the generator draws masks itself. A pixel belongs to the class with the
+  ///              largest value, or to the background if none is above 0.
   void save_onnx(const std::string& path) const;
 
   /// Returns the description.
@@ -86,7 +90,8 @@ class Generator {
     spec_.iterations_done = done < planned ? done : 0;
     spec_.iterations_planned = done < planned ? planned : 0;
   }
-  /// Records that a deadline has left only `last` of the `planned` iterations, if that is less than half.
+  /// Records that a deadline has cut the run from `planned` to `last` iterations, if it has lost more than half of
+  /// them.
   void set_deadline_cut(int64_t planned, int64_t last) {
     spec_.cut_from = 2 * last < planned ? planned : 0;
     spec_.cut_to = 2 * last < planned ? last : 0;
@@ -96,13 +101,13 @@ class Generator {
   /// Lets `teacher` label all further samples. Null removes the teacher, and its masks, from spec().
   /// Throws Error(kData) if it is for other images, classes or masks.
   void set_teacher(std::shared_ptr<Teacher> teacher);
-  /// Makes sample() draw a sample up to `attempts` times, until the teacher gives it the class that is asked for. By
-  /// default, and with set_latents(), it is drawn once.
+  /// Turns on rejection sampling: sample() draws each sample up to `attempts` times, until the teacher assigns it the
+  /// requested class. The default is 1. Has no effect after set_latents().
   void set_attempts(int64_t attempts) { attempts_ = attempts; }
   /// Returns true if the network has a layer "truncation", as StyleGAN's has after its mapping network.
   bool has_truncation_layer() const;
-  /// Sets psi of the truncation trick (Karras et al. 2019) for that layer, or else scales the latent vectors that are
-  /// drawn by it.
+  /// Sets psi of the truncation trick (Karras et al. 2019). It applies to the "truncation" layer if the network has
+  /// one, and otherwise scales the random latent vectors.
   void set_truncation(float psi) { truncation_ = psi; }
   /// Replaces SamplingSpec::conditions.
   void set_conditions(ConditionSource conditions) { spec_.conditions = std::move(conditions); }
@@ -110,8 +115,8 @@ class Generator {
   void fix_attributes(std::map<int64_t, double> values) { fixed_attributes_ = std::move(values); }
   /// Returns the latent vectors and attributes that sample() uses for `labels` [count], `seed` and kSampling.
   Latents draw_latents(const std::vector<int32_t>& labels, uint64_t seed);
-  /// Makes sample number i take row i of `latents` in place of drawing it. The rows must cover all further samples.
-  /// Attributes that were fixed stay so.
+  /// Makes sample number i use row i of `latents` instead of random values. There must be a row for every sample that
+  /// is generated afterwards. fix_attributes() takes precedence.
   void set_latents(Latents latents) { latents_ = std::move(latents); }
   /// Returns the latent vectors and attributes that set_latents() was given.
   const Latents& latents() const { return latents_; }
@@ -132,10 +137,10 @@ class Generator {
                 int64_t first = 0);
   /// Returns how many samples images() generates at a time, which bounds the memory for large images.
   int64_t chunk_size() const;
-  /// Appends what belongs to the last sample() to `annotations`.
+  /// Appends the labels, masks and attributes of the last sample() to `annotations`.
   void append_annotations(SampleAnnotations& annotations) const;
-  /// Returns the same samples as 8-bit images [count, H, W, C] on the host, and appends to `annotations` unless that is
-  /// null. Throws Error(kRun) if a pixel is not finite.
+  /// Works like sample(), but returns 8-bit images [count, H, W, C] on the host. Appends to `annotations` unless that
+  /// is null. Throws Error(kRun) if a pixel is not finite.
   std::vector<uint8_t> images(const std::vector<int32_t>& labels, uint64_t seed, RandomStream stream,
                               uint64_t iteration, SampleAnnotations* annotations = nullptr);
 
@@ -157,10 +162,12 @@ class Generator {
     uint64_t iteration;
     uint32_t attempt = 0;
   };
-  /// Holds what belongs to one sample.
+  /// Holds the inputs and the annotations of one sample.
   struct Record {
-    int32_t label;  // its complement if the teacher rejects it, but knows no other
-    std::vector<float> latent = {}, attributes = {}, soft_labels = {};
+    int32_t label;  // ~label (negative) if the teacher rejects the requested label but has none to offer
+    std::vector<float> latent = {};
+    std::vector<float> attributes = {};
+    std::vector<float> soft_labels = {};
     std::vector<uint8_t> mask = {};
   };
 
@@ -205,8 +212,8 @@ class Generator {
 
 namespace detail {
 
-/// Returns the last channels of the samples of `data` in turn. Returns nothing if `spec` needs none, or `data` are
-/// empty.
+/// Returns a source that cycles through the samples of `data`, and takes their last spec.condition_channels channels as
+/// conditions. The source is empty if the generator takes no such condition, or if `data` is empty.
 ConditionSource conditions_of(const Dataset& data, const GeneratorSpec& spec);
 
 }  // namespace detail

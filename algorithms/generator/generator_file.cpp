@@ -44,8 +44,9 @@ std::vector<double> read_relative_weights(const SafetensorsFile& file, const std
        key, text);
 }
 
-/// Builds the network that the untrusted metadata of a generator describe. Samples of up to `chunk_values` are always
-/// plausible.
+/// Parses the untrusted metadata of a generator file, and builds its network. Throws Error(kData) if they are invalid,
+/// or if a sample would be implausibly large for the number of weights. Up to `chunk_values` values are always
+/// accepted.
 SamplingSpec read_sampling_spec(const SafetensorsFile& file, int64_t chunk_values) {
   const std::string& path = file.path();
   SamplingSpec spec;
@@ -89,11 +90,11 @@ SamplingSpec read_sampling_spec(const SafetensorsFile& file, int64_t chunk_value
     spec.network = std::make_shared<Network>(
         "generator", inputs, layers,
         NetworkOptions{.frozen_values = [file](const Network& network) { return frozen_from_torch(network, file); }});
-    const int64_t floats =
+    const int64_t weight_count =
         check_untrusted(spec.network, file, std::max<int64_t>(1, std::ssize(read_relative_weights(file, "mixture"))));
-    // Commands keep many samples, and a name and a count for each class.
-    if (spec.network->output().size() > chunk_values + 16 * floats || spec.classes > floats)
-      fail(ErrorCode::kData, "its {} weights are too few for samples of {} in {} classes", floats,
+    // Commands allocate memory for many samples and for each class, so a small file must not claim huge sizes.
+    if (spec.network->output().size() > chunk_values + 16 * weight_count || spec.classes > weight_count)
+      fail(ErrorCode::kData, "its {} weights are too few for samples of {} in {} classes", weight_count,
            spec.network->output().text(), spec.classes);
     if (const Shape& out = spec.network->output();
         spec.condition_channels > 0 && Size2d(out.height, out.width) != Size2d(spec.sample.height, spec.sample.width))
@@ -139,7 +140,8 @@ Generator Generator::open(std::shared_ptr<Device> device, const std::string& pat
   std::shared_ptr<Teacher> teacher;
   const std::string teacher_file =
       with_teacher && generator.spec_.has_teacher ? Folder::holding(path) / kTeacherFile : "";
-  if (std::error_code ignored; !teacher_file.empty()) {
+  if (!teacher_file.empty()) {
+    std::error_code ignored;
     if (std::filesystem::exists(teacher_file, ignored))
       teacher = std::make_shared<Teacher>(Teacher::open(generator.device_, teacher_file));
     else
@@ -167,7 +169,7 @@ void Generator::save(const std::string& path) const {
     metadata.insert({{"cut_from", std::to_string(spec_.cut_from)}, {"cut_to", std::to_string(spec_.cut_to)}});
   if (spec_.has_teacher) metadata["teacher"] = kTeacherFile;
   if (!spec_.class_frequencies.empty()) metadata["class_frequencies"] = json_text(spec_.class_frequencies);
-  if (spec_.condition_channels > 0)  // also of points
+  if (spec_.condition_channels > 0)  // Points have no height and width yet; insert() keeps those of images.
     metadata.insert(
         {{"condition_channels", std::to_string(spec_.condition_channels)}, {"height", "1"}, {"width", "1"}});
   if (!spec_.units.empty()) metadata["units"] = spec_.units.to_json();
@@ -202,25 +204,29 @@ void Generator::save_onnx(const std::string& path) const {
     return shape.flat() ? u : graph.as_image(u);
   };
   const std::string u = mixture_.size() > 1 ? fraction() : "";
-  double all = 0, before = 0;
-  for (const MixtureComponent& member : mixture_) all += member.weight;
+  // Chain one Where per member: it takes over if u is at least the fraction of the weight of the members before it.
+  double total_weight = 0;
+  double weight_before = 0;
+  for (const MixtureComponent& member : mixture_) total_weight += member.weight;
   std::string image;
   for (size_t i = 0; i < mixture_.size(); ++i) {
     const auto& [generator, weight] = mixture_[i];
     const std::string prefix = member_prefix(i, mixture_.size());
     const std::string generated = add_to_onnx(graph, *shapes.network, generator, inputs, prefix).front();
-    const std::vector<float> from{static_cast<float>(before / all)};
+    const std::vector<float> threshold{static_cast<float>(weight_before / total_weight)};
     image = i == 0 ? generated
-                   : graph.node("Where", {graph.node("Less", {u, graph.constant(prefix + "from", {1}, from)}), image,
-                                          generated});
-    before += weight;
+                   : graph.node("Where", {graph.node("Less", {u, graph.constant(prefix + "from", {1}, threshold)}),
+                                          image, generated});
+    weight_before += weight;
   }
-  const int64_t masks = spec_.generated_mask_channels(), colors = shape.channels - masks;
-  const auto channels = [&, both = image](int64_t begin, int64_t end) {
+  // The network's last channels are the mask, which becomes an output of its own.
+  const int64_t mask_channels = spec_.generated_mask_channels();
+  const int64_t colors = shape.channels - mask_channels;
+  const auto slice_channels = [&, image_and_mask = image](int64_t begin, int64_t end) {
     const auto list = [&](int64_t value) { return graph.constant(graph.unique_name(), {value}); };
-    return graph.node("Slice", {both, list(begin), list(end), list(1)});
+    return graph.node("Slice", {image_and_mask, list(begin), list(end), list(1)});
   };
-  if (masks > 0) image = channels(0, colors);
+  if (mask_channels > 0) image = slice_channels(0, colors);
   if (const std::string text = spec_.annotations.to_json(); !text.empty()) graph.metadata("annotations", text);
   if (const bool has_pixels = spec_.units.empty() && !shape.flat();
       has_pixels && spec_.network->final_activation() != Activation::kTanh)  // as images() does
@@ -229,8 +235,8 @@ void Generator::save_onnx(const std::string& path) const {
   std::vector<int64_t> sizes = shapes.outputs.front();
   sizes.front() = colors;
   graph.output("image", image, sizes);
-  sizes.front() = masks;
-  if (masks > 0) graph.output("mask", channels(colors, shape.channels), sizes);
+  sizes.front() = mask_channels;
+  if (mask_channels > 0) graph.output("mask", slice_channels(colors, shape.channels), sizes);
   if (!spec_.pixels.empty()) graph.metadata("pixels", spec_.pixels.to_json());
   if (!spec_.provenance.empty()) graph.metadata("provenance", spec_.provenance);
   if (spec_.iterations_planned > 0)

@@ -15,11 +15,12 @@ bool GeneratorSpec::has_foreground_classes() const {
 
 std::vector<int32_t> GeneratorSpec::typical_labels(int64_t count) const {
   if (classes == 0) return std::vector<int32_t>(count);
-  const double max = class_frequencies.empty() ? 1 : std::ranges::max(class_frequencies);
+  const double max_frequency = class_frequencies.empty() ? 1 : std::ranges::max(class_frequencies);
   std::vector<int32_t> labels;
+  // The most frequent class appears in every turn. Another class appears whenever its expected count, rounded, rises.
   for (double turn = 0; std::ssize(labels) < count; ++turn)
     for (int32_t y = 0; y < classes && std::ssize(labels) < count; ++y) {
-      const double rate = class_frequencies.empty() ? 1 : class_frequencies[y] / max;
+      const double rate = class_frequencies.empty() ? 1 : class_frequencies[y] / max_frequency;
       if (std::round((turn + 1) * rate) > std::round(turn * rate)) labels.push_back(y);
     }
   return labels;

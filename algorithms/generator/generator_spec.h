@@ -19,12 +19,12 @@ struct PassOptions;
 
 /// Describes a generator's network, its inputs and its outputs.
 struct GeneratorSpec {
-  std::shared_ptr<const Network>
-      network;           ///< maps a latent vector, a label and a condition, as far as it has them, to a sample
-  int64_t latent = 100;  ///< latent dimension; 0: the condition is the only input
-  int64_t classes = 0;   ///< 0: unconditional
+  /// Maps a latent vector, a label and a condition, each of which is optional, to a sample.
+  std::shared_ptr<const Network> network;
+  int64_t latent = 100;                  ///< latent dimension; 0: the condition is the only input
+  int64_t classes = 0;                   ///< 0: unconditional
   std::vector<std::string> class_names;  ///< indexed by label
-  Shape sample;                          ///< of one sample, with `condition_channels` but without its mask
+  Shape sample;                          ///< shape of one sample, with `condition_channels` but without its mask
   std::vector<double> label_weights;     ///< [classes], relative frequency of labels in training; empty: uniform
   int64_t condition_channels = 0;        ///< number of last channels of `sample` that are given, and not generated
   AnnotationInfo annotations = {};       ///< the samples' masks, and their attributes, which are the condition
@@ -35,13 +35,13 @@ struct GeneratorSpec {
   int64_t generated_mask_channels() const { return has_teacher ? 0 : annotations.mask_channels(); }
   /// Returns true if the classes are those that label_by_foreground() derives from masks.
   bool has_foreground_classes() const;
-  /// Returns `count` labels of which every prefix follows `class_frequencies`. Equal classes take turns.
+  /// Returns `count` labels, interleaved so that every prefix has about the class distribution `class_frequencies`.
   std::vector<int32_t> typical_labels(int64_t count) const;
   /// Returns the shape of the tensor that the network is conditioned on, if there is one.
   std::optional<Shape> condition() const;
-  /// Returns the network's inputs: "input", the latent vector, and "condition", as far as it has them.
+  /// Returns the network's inputs: the latent vector, named "input", and "condition", each only if it takes one.
   std::vector<Network::Input> inputs() const;
-  /// Runs a forward pass of a `model` of the network, with those of `latents` and `condition` that it takes.
+  /// Runs a forward pass of `model`, which must be of this network. Ignores `latents` if the network takes none.
   Tensor forward(BatchedModel& model, const Tensor& latents, const Tensor& condition, PassOptions pass) const;
 };
 

@@ -11,9 +11,11 @@
 namespace agon {
 namespace {
 
-constexpr int64_t kMaxStarts = 1024, kMaxStartValues = 1 << 25;
-constexpr double kProjectionRate = 0.2;  // of Adam, at the beginning of each cosine schedule
-constexpr double kFeatureWeight = 0.02;  // of the relative squared distance of features, beside the pixels' MSE
+// Limits on the random samples from which a projection starts: their number, and their values in total.
+constexpr int64_t kMaxStarts = 1024;
+constexpr int64_t kMaxStartValues = 1 << 25;
+constexpr double kProjectionRate = 0.2;  // Adam's learning rate at the beginning of each cosine schedule
+constexpr double kFeatureWeight = 0.02;  // weight of the features' relative squared distance; the pixels' MSE has 1
 
 double squared_norm(std::span<const float> x) { return std::inner_product(x.begin(), x.end(), x.begin(), 0.0); }
 
@@ -63,20 +65,32 @@ Projector::Projector(std::shared_ptr<Device> device, Generator& generator, const
 }
 
 std::vector<Projector::Candidate> Projector::nearest(std::span<const float> target, int64_t count) const {
-  const size_t all = labels_.size();
+  const size_t start_count = labels_.size();
   std::vector<std::pair<double, size_t>> order;
-  for (size_t i = 0; i < all; ++i) order.emplace_back(mean_squared_error(row_of(samples_, i, all), target), i);
-  if (!std::ranges::all_of(order, [](const auto& one) { return std::isfinite(one.first); }))
+  for (size_t i = 0; i < start_count; ++i)
+    order.emplace_back(mean_squared_error(row_of(samples_, i, start_count), target), i);
+  if (!std::ranges::all_of(order, [](const auto& entry) { return std::isfinite(entry.first); }))
     throw Diverged("the generator outputs NaN or infinite values: its training has diverged");
   std::ranges::sort(order);
-  std::vector<size_t> chosen, others;
+  // The nearest sample of each class comes first, so that every class gets a chance.
+  std::vector<size_t> chosen;
+  std::vector<size_t> others;
   std::set<int32_t> classes;
-  for (const auto& [error, i] : order) (classes.insert(labels_[i]).second ? chosen : others).push_back(i);
+  for (const auto& [error, i] : order) {
+    const bool is_first_of_class = classes.insert(labels_[i]).second;
+    if (is_first_of_class)
+      chosen.push_back(i);
+    else
+      others.push_back(i);
+  }
   chosen.insert(chosen.end(), others.begin(), others.end());
   std::vector<Candidate> candidates;
   for (const size_t i : std::span(chosen).first(count)) {
-    const auto z = row_of(starts_.vectors, i, all), attributes = row_of(starts_.attributes, i, all);
-    candidates.push_back({{{{z.begin(), z.end()}, {attributes.begin(), attributes.end()}}, labels_[i]}});
+    const auto z = row_of(starts_.vectors, i, start_count);
+    const auto attributes = row_of(starts_.attributes, i, start_count);
+    candidates.push_back(
+        {.best = {.latents = {.vectors = {z.begin(), z.end()}, .attributes = {attributes.begin(), attributes.end()}},
+                  .label = labels_[i]}});
   }
   return candidates;
 }
@@ -102,9 +116,13 @@ std::vector<float> Projector::feature_gradient(const std::vector<float>& images,
 
 void Projector::descend(std::vector<Candidate>& candidates, std::span<const float> target, int64_t steps,
                         bool perceptual) {
-  const int64_t batch = std::ssize(candidates), size = spec_.sample.size();
-  const int64_t channels = spec_.sample.channels, outputs = spec_.network->output().channels;  // Masks follow.
-  std::vector<float> z, conditions;
+  const int64_t batch = std::ssize(candidates);
+  const int64_t size = spec_.sample.size();
+  const int64_t channels = spec_.sample.channels;
+  const int64_t output_channels =
+      spec_.network->output().channels;  // the image's channels, followed by those of its mask
+  std::vector<float> z;
+  std::vector<float> conditions;
   std::vector<int32_t> labels;
   for (Candidate& candidate : candidates) {
     const auto& [vector, attributes] = candidate.best.latents;
@@ -114,8 +132,12 @@ void Projector::descend(std::vector<Candidate>& candidates, std::span<const floa
     labels.push_back(candidate.best.label);
     candidate.loss = INFINITY;
   }
-  TensorBuffer noise(device_, 1, batch, {1, 1, spec_.latent}), condition;
-  if (spec_.condition()) (condition = TensorBuffer(device_, 1, batch, *spec_.condition())).set(conditions);
+  TensorBuffer noise(device_, 1, batch, {1, 1, spec_.latent});
+  TensorBuffer condition;
+  if (spec_.condition()) {
+    condition = TensorBuffer(device_, 1, batch, *spec_.condition());
+    condition.set(conditions);
+  }
   LabelBuffer classes(device_, 1, batch);
   classes.set(labels);
 
@@ -128,9 +150,11 @@ void Projector::descend(std::vector<Candidate>& candidates, std::span<const floa
     noise.set(z);
     const Tensor output = spec_.forward(model_, noise, condition, {.training = false, .labels = classes});
     std::vector<float> y = to_host<float>(*device_, output.data, output.size_per_replica());
-    const auto place = [&](int64_t i) { return i / channels * outputs + i % channels; };
+    const auto output_index = [&](int64_t i) { return i / channels * output_channels + i % channels; };
     for (int64_t i = 0; i < batch * size; ++i)  // Sampling clamps pixels. The gradient passes straight through that.
-      images[i] = spec_.units.empty() && !spec_.sample.flat() ? std::clamp(y[place(i)], -1.f, 1.f) : y[place(i)];
+      images[i] =
+          spec_.units.empty() && !spec_.sample.flat() ? std::clamp(y[output_index(i)], -1.f, 1.f) : y[output_index(i)];
+    // Remember each candidate's best latent vector so far.
     std::vector<double> losses(batch);
     const std::vector<float> dx = perceptual ? feature_gradient(images, losses) : std::vector<float>(images.size());
     for (int64_t b = 0; b < batch; ++b) {
@@ -138,15 +162,17 @@ void Projector::descend(std::vector<Candidate>& candidates, std::span<const floa
       Candidate& candidate = candidates[b];
       if (!(losses[b] + error < candidate.loss)) continue;
       candidate.loss = losses[b] + error;
-      candidate.best.psnr = std::min(100., 10 * std::log10(4 / error));
+      candidate.best.psnr = std::min(100., 10 * std::log10(4 / error));  // The pixels' range is 2.
       std::ranges::copy(row_of(z, b, batch), candidate.best.latents.vectors.begin());
     }
+    // Backpropagate the gradient of the loss, which is written into y, to the latent vectors.
     std::ranges::fill(y, 0.f);
     for (int64_t i = 0; i < batch * size; ++i)
-      y[place(i)] = dx[i] + 2 * (images[i] - target[i % size]) / static_cast<float>(size);
+      y[output_index(i)] = dx[i] + 2 * (images[i] - target[i % size]) / static_cast<float>(size);
     device_->upload(model_.output_gradient().data, y.data(), y.size() * sizeof(float));
     const std::vector<float> dz = to_host<float>(*device_, model_.backward(Grads::kInput).data, std::ssize(z));
 
+    // Take an Adam step with betas (0.9, 0.99) and a cosine schedule, and then limit the norm of each latent vector.
     const auto t = static_cast<double>(step);
     const double rate = kProjectionRate * (1 + std::cos(std::numbers::pi * (t - 1) / static_cast<double>(steps))) / 2;
     for (size_t i = 0; i < z.size(); ++i) {
@@ -163,6 +189,7 @@ void Projector::descend(std::vector<Candidate>& candidates, std::span<const floa
 }
 
 Projection Projector::project(std::span<const float> target, int64_t steps) {
+  // Optimize 16 starts briefly, the best 4 of them for longer, and the best one for all steps.
   std::vector<Candidate> candidates = nearest(target, 16);
   descend(candidates, target, (steps + 9) / 10, /*perceptual=*/false);
   candidates.resize(4);

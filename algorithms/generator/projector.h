@@ -14,7 +14,7 @@ namespace agon {
 struct Projection {
   Latents latents;  ///< of one sample
   int32_t label = 0;
-  double psnr = 0;  ///< of its sample, in dB; at most 100
+  double psnr = 0;  ///< PSNR between the generated sample and the image, in dB; at most 100
 };
 
 /// Finds the latent vector of an image by gradient descent, as the projector of StyleGAN2 does (Karras et al. 2020,

@@ -26,6 +26,7 @@ std::shared_ptr<const Network> SupervisedTask::network(const std::string& name) 
     layers.push_back("batch_norm");
     layers.push_back({{"layer", "relu"}, {"name", output}});
   };
+  // The encoder halves the image at least three times, and until its sides are below 16 pixels.
   const auto side = [](int64_t pixels, int64_t level) { return ((pixels - 1) >> level) + 1; };
   const auto channels = [](int64_t level) { return 16 * std::min<int64_t>(level, 4); };
   int64_t levels = 3;
@@ -41,6 +42,7 @@ std::shared_ptr<const Network> SupervisedTask::network(const std::string& name) 
     if (mask_channels > 0) layers.back().update({{"name", "classes"}, {"output", true}});
   }
   if (mask_channels > 0) {
+    // The U-Net's decoder: upsample, concatenate the encoder's features of the same size, and convolve.
     for (int64_t level = levels - 1; level >= 1; --level) {
       const std::string larger = fmt::format("larger{}", level);
       layers.push_back({{"layer", "interpolate"},
@@ -66,7 +68,10 @@ double one_cycle(double peak_rate, int64_t step, int64_t steps) {
   const auto anneal = [](double from, double to, double fraction) {
     return to + (from - to) * (1 + std::cos(std::numbers::pi * fraction)) / 2;
   };
-  const double initial = peak_rate / 25, now = static_cast<double>(step), peak = 0.3 * static_cast<double>(steps) - 1;
+  // The rate rises during the first 30% of the steps, and then falls.
+  const double initial = peak_rate / 25;
+  const double now = static_cast<double>(step);
+  const double peak = 0.3 * static_cast<double>(steps) - 1;
   return now < peak ? anneal(initial, peak_rate, now / peak)
                     : anneal(peak_rate, initial / 1e4, (now - peak) / (static_cast<double>(steps - 1) - peak));
 }
@@ -77,6 +82,7 @@ void supervised_step(const Model& model, const SupervisedTask& task, const Super
   const std::shared_ptr<Tape>& tape = model.impl().tape;
   model.set_learning_rate(one_cycle(kPeakRate, step, steps));
   const int64_t B = batch.images.batch;
+  // Images and masks get the same random affine transform, because they share `key`.
   const auto augmented = [&](const Tensor& x, const Shape& shape, float curve) {
     const Value y = tape->empty(B, shape);
     tape->run(ops::RandomAffine{tape->math.replicas, B, shape.height, shape.width, shape.channels, batch.flips,
@@ -99,9 +105,12 @@ void supervised_step(const Model& model, const SupervisedTask& task, const Super
 
 Value segmentation_loss(const Value& logits, const Value& truth) {
   const std::vector<Dim> pixels{Dim::kBatch, Dim::kHeight, Dim::kWidth};
-  const Value inside = truth.relu(), counts = truth.square(), p = logits.sigmoid() * counts;
-  const Value overlap = (p * inside).sum(pixels), total = (p + inside).sum(pixels);
-  const Value entropy = bce_with_logits(logits * truth * counts, 1);
+  const Value inside = truth.relu();
+  const Value is_labeled = truth.square();  // 0 for an ignored pixel, and else 1
+  const Value p = logits.sigmoid() * is_labeled;
+  const Value overlap = (p * inside).sum(pixels);
+  const Value total = (p + inside).sum(pixels);
+  const Value entropy = bce_with_logits(logits * truth * is_labeled, 1);
   return entropy + 1 - ((1 + 2 * overlap) / (1 + total)).mean();
 }
 

@@ -19,7 +19,7 @@ struct SupervisedTask {
   std::shared_ptr<const Network> network(const std::string& name) const;
 };
 
-/// Holds the inputs and targets of a step. Only the targets of the task are needed.
+/// Holds the inputs and targets of a step, for R replicas with B images each. Only the task's targets are needed.
 struct SupervisedBatch {
   Tensor images;            ///< [R, B, H, W, C] in [-1, 1]
   Labels labels = {};       ///< [R, B]
@@ -37,7 +37,7 @@ double one_cycle(double peak_rate, int64_t step, int64_t steps);
 /// Takes step number `step`, from 0, of `steps` Adam steps with a one-cycle schedule. The images are shifted, rotated
 /// and scaled as `key` says, and with masks also get random tone curves. The loss is the cross-entropy of the class,
 /// plus segmentation_loss().
-///   model  of task.network()
+/// `model` must have the network task.network().
 void supervised_step(const Model& model, const SupervisedTask& task, const SupervisedBatch& batch, const RandomKey& key,
                      int64_t step, int64_t steps);
 

@@ -47,7 +47,7 @@ Teacher Teacher::open(std::shared_ptr<Device> device, const std::string& path) t
                             json.at("mask_channels").integer(0, kMaxMaskClasses)};
   const auto network = std::make_shared<const Network>(
       "teacher", task.image, parse_layers(parse_untrusted_json(file.metadata("layers")), "teacher", 1),
-      NetworkOptions{.frozen_values = [file](const Network& own) { return frozen_from_torch(own, file); }});
+      NetworkOptions{.frozen_values = [file](const Network& teacher) { return frozen_from_torch(teacher, file); }});
   if (output_shapes(*network) != output_shapes(*task.network("teacher")) || network->takes_labels())
     fail(ErrorCode::kData, "its layers do not fit its task");
   check_untrusted(network, file);
@@ -83,29 +83,33 @@ void Teacher::save_onnx(const std::string& path) const {
 }
 
 Teacher::Logits Teacher::logits(std::span<const float> images) {
-  const int64_t size = task_.image.size(), count = std::ssize(images) / size;
-  const int64_t batch = affordable_batch(model_.network(), 16);  // always the same, which needs only one plan
+  const int64_t size = task_.image.size();
+  const int64_t count = std::ssize(images) / size;
+  const int64_t batch = affordable_batch(model_.network(), 16);  // constant, so that one execution plan suffices
   TensorBuffer input(model_.shared_device(), 1, batch, task_.image);
-  Logits all;
+  Logits result;
   for (int64_t first = 0; first < count; first += batch) {
     const int64_t rows = std::min(batch, count - first);
     input.set(images.subspan(first * size, rows * size));
     model_.forward(input, {.training = false});
     const auto append = [&](size_t output, std::vector<float>& to) {
       for (const float logit : to_host(model_.device(), model_.output(output).rows(0, rows)))
-        to.push_back(std::isfinite(logit) ? logit : 0);  // A site may have spoiled the weights.
+        to.push_back(std::isfinite(logit) ? logit : 0);  // A faulty site may have corrupted the weights.
     };
-    if (task_.classes > 0) append(task_.class_output(), all.classes);
-    if (task_.mask_channels > 0) append(0, all.masks);
+    if (task_.classes > 0) append(task_.class_output(), result.classes);
+    if (task_.mask_channels > 0) append(0, result.masks);
   }
-  return all;
+  return result;
 }
 
 std::vector<float> soft_labels_of(std::span<const float> logits) {
   const float max = std::ranges::max(logits);
   std::vector<float> probabilities;
   double sum = 0;
-  for (const float logit : logits) sum += probabilities.emplace_back(std::exp((logit - max) / Teacher::kTemperature));
+  for (const float logit : logits) {
+    probabilities.push_back(std::exp((logit - max) / Teacher::kTemperature));
+    sum += probabilities.back();
+  }
   for (float& probability : probabilities) probability = static_cast<float>(probability / sum);
   return probabilities;
 }
@@ -113,8 +117,9 @@ std::vector<float> soft_labels_of(std::span<const float> logits) {
 std::vector<uint8_t> mask_of(std::span<const float> logits, int64_t channels, const std::vector<uint8_t>& mask_values) {
   std::vector<uint8_t> mask(logits.size() / channels);
   for (size_t p = 0; p < mask.size() && mask_values.size() > 1; ++p) {
-    const auto own = logits.subspan(p * channels, channels).last(mask_values.size() - 1);
-    if (const auto best = std::ranges::max_element(own); *best > 0) mask[p] = mask_values[1 + (best - own.begin())];
+    const auto class_logits = logits.subspan(p * channels, channels).last(mask_values.size() - 1);
+    if (const auto best = std::ranges::max_element(class_logits); *best > 0)
+      mask[p] = mask_values[1 + (best - class_logits.begin())];
   }
   return mask;
 }

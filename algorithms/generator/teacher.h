@@ -15,12 +15,13 @@ constexpr const char* kTeacherFile = "teacher.safetensors";
 /// Labels images with a network that the workers have trained on their real data. Inference only.
 class Teacher {
  public:
-  /// Softens the probabilities of the classes (Hinton et al. 2015). With 4, samples alone teach a little more, but
-  /// much less beside real images with hard labels (tools/experiments/reports/suite.md).
+  /// The softmax temperature of the soft labels (Hinton et al. 2015). With 4, a classifier that is trained on samples
+  /// alone is slightly more accurate, but one that also gets real images with hard labels is much less accurate
+  /// (tools/experiments/reports/suite.md).
   static constexpr float kTemperature = 2;
 
-  /// Creates a teacher with the `weights` of `network`, by default task.network(). Throws Error(kRun) if one is not
-  /// finite.
+  /// Creates a teacher with the `weights` of `network`, by default task.network(). Throws Error(kRun) if a weight is
+  /// NaN or infinite.
   Teacher(std::shared_ptr<Device> device, const SupervisedTask& task, GeneratorWeights weights,
           std::shared_ptr<const Network> network = {});
   /// Loads a file of save(). Throws Error(kData) if it is of another kind, corrupt or implausibly large.
@@ -30,11 +31,11 @@ class Teacher {
   /// will load only beside a generator of the same `provenance`; see SamplingSpec.
   void save(const std::string& path, const std::string& provenance) const;
   /// Atomically writes an ONNX model.
-  ///   `image` [n, C, H, W] in [-1, 1] -> `soft_labels` [n, K] and the logits `mask` [n, M, H, W], as far as it has
-  ///   them
+  ///   input    `image` [n, C, H, W] in [-1, 1]
+  ///   outputs  `soft_labels` [n, classes] if the task has classes, and the logits `mask` [n, M, H, W] if it has masks
   void save_onnx(const std::string& path) const;
 
-  /// Returns what it predicts.
+  /// Returns what the teacher predicts: classes, masks or both.
   const SupervisedTask& task() const { return task_; }
   /// Returns the weights.
   const GeneratorWeights& weights() const { return weights_; }
@@ -44,7 +45,7 @@ class Teacher {
     std::vector<float> classes;  ///< [n, K]
     std::vector<float> masks;    ///< [n, H, W, M]
   };
-  /// Returns the outputs for `images` [n, H, W, C] in [-1, 1]. Those of an image do not depend on the others.
+  /// Returns the logits for `images` [n, H, W, C] in [-1, 1]. An image's logits do not depend on the other images.
   Logits logits(std::span<const float> images);
 
  private:

@@ -25,12 +25,14 @@ Buffer<T> uploaded_copy(const std::shared_ptr<Device>& device, std::span<const T
 void train_classifier(BatchedModel& model, const Dataset& data, const ClassifierTraining& training) {
   constexpr int64_t kStepsPerReport = 50;
   const std::shared_ptr<Device>& device = model.shared_device();
+  // A device that can read host memory needs no copy of the images.
   const bool in_place = device->reads_host_memory();
   const auto pixels =
       uploaded_copy(device, std::span(data.images(), in_place ? 0 : data.count() * data.values_per_item()));
   const auto labels = uploaded_copy<int32_t>(device, data.labels());
   const auto indices = uploaded_copy<int32_t>(device, index_range(0, data.count()));
-  const auto begin = uploaded_copy<int64_t>(device, std::vector<int64_t>{0, data.count()});
+  // LoadBatch reads from a single shard, which holds all images.
+  const auto shard_bounds = uploaded_copy<int64_t>(device, std::vector<int64_t>{0, data.count()});
   const TensorBuffer x(device, 1, training.batch, {data.height(), data.width(), data.channels()});
   const LabelBuffer y(device, 1, training.batch);
   Buffer<uint64_t> iteration(device, 1);
@@ -52,7 +54,7 @@ void train_classifier(BatchedModel& model, const Dataset& data, const Classifier
                                .images = in_place ? data.images() : pixels.data(),
                                .labels = labels.data(),
                                .indices = indices.data(),
-                               .begin = begin.data(),
+                               .begin = shard_bounds.data(),
                                .scale = kPixelScale,
                                .shift = kPixelShift,
                                .key = key(RandomStream::kSamples),
@@ -63,7 +65,10 @@ void train_classifier(BatchedModel& model, const Dataset& data, const Classifier
     classifier.step(loss);
     tape->math.add({{losses.data(), 1}, {1}}, tensor_of(loss));
     device->run(ops::Advance{iteration.data()});
-    if (step + 1 - reported < kStepsPerReport && step + 1 < training.steps) continue;
+
+    // Reading the loss waits for the device, so do it only when a report is due.
+    const bool report_is_due = step + 1 - reported >= kStepsPerReport || step + 1 >= training.steps;
+    if (!report_is_due) continue;
     const double mean = losses.host().front() / static_cast<double>(step + 1 - reported);
     if (!std::isfinite(mean))
       fail(ErrorCode::kRun, "training {} diverged: the loss is {} at step {}", training.name, mean, step);

@@ -23,16 +23,16 @@ struct ClassifierTraining {
   int64_t batch = 0;                                  ///< images per step
   uint64_t seed = 1;                                  ///< for the data order and dropout
   std::function<double(int64_t step)> learning_rate;  ///< the schedule; steps count from 0
-  std::function<void(int64_t step, double loss)>
-      report;  ///< optional; gets the mean loss every 50 steps and at the end
+  /// If set, receives the mean loss every 50 steps and after the last step.
+  std::function<void(int64_t step, double loss)> report;
 };
 
 /// Trains `model`, which has one replica, with cross-entropy on the labeled images `data`, reshuffling every epoch.
 /// Throws Error(kRun) if the loss diverges.
 void train_classifier(BatchedModel& model, const Dataset& data, const ClassifierTraining& training);
 
-/// Copies the images of `data` at `indices`, with their annotations. `labels` [data.count()] replaces their labels, and
-/// may be empty.
+/// Copies the images of `data` at `indices`, with their annotations. The copies get their labels from
+/// `labels` [data.count()], and are unlabeled if it is empty.
 Dataset copy_images(const Dataset& data, const std::vector<int32_t>& indices, const std::vector<int32_t>& labels);
 
 /// Returns the indices first, first + 1, ..., first + count - 1.

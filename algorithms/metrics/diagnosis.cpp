@@ -14,17 +14,29 @@ namespace {
 using linalg::MatrixXd, linalg::VectorXd;
 using Indices = std::vector<int32_t>;
 
-constexpr int64_t kGrid = 8, kPixels = kGrid * kGrid, kMinImages = 32, kMaxImages = 512, kPerClass = 8;
-constexpr double kMinDiversity = 0.4, kMaxDistance = 2, kMaxDistanceOfAllSites = 5;
-constexpr double kMinPartOfShare = 1. / 8;  // of a site's share of the samples, which must have its look
-constexpr double kMinShare = 1. / 16;       // Smaller sites would have too few such samples.
+constexpr int64_t kGrid = 8;                // side of a thumbnail
+constexpr int64_t kPixels = kGrid * kGrid;  // pixels of a thumbnail
+constexpr int64_t kMinImages = 32;          // A site with fewer images is not compared with the samples.
+constexpr int64_t kMaxImages = 512;         // most real or generated images in a comparison
+constexpr int64_t kPerClass = 8;            // samples of each class in the test for collapse
+// A class has collapsed if its samples have less than this fraction of the diversity() of its real images.
+constexpr double kMinDiversity = 0.4;
+// An image resembles a set of images if its distance from the set, as measured by distances(), is below this.
+constexpr double kMaxDistance = 2;
+// The samples lack variety if the images of every site are farther from them than this.
+constexpr double kMaxDistanceOfAllSites = 5;
+// A site or a cluster is missing from the samples if it gets less than this fraction of its fair share of them.
+constexpr double kMinPartOfShare = 1. / 8;
+// A site with a smaller fraction of the training images is never reported as missing: too few samples would show
+// it.
+constexpr double kMinShare = 1. / 16;
 
-/// Returns the first `count` of `all`, or all if they are fewer.
-Indices first(const Indices& all, int64_t count) {
-  return {all.begin(), all.begin() + std::min(count, std::ssize(all))};
+/// Returns the first `count` elements of `indices`, or all of them if there are fewer.
+Indices first(const Indices& indices, int64_t count) {
+  return {indices.begin(), indices.begin() + std::min(count, std::ssize(indices))};
 }
 
-/// Returns `indices` by their class in `data`, or all under 0 unless `has_classes`.
+/// Groups `indices` by their class in `data`. If `has_classes` is false, all of them are in class 0.
 std::map<int32_t, Indices> by_class(const Dataset& data, const Indices& indices, bool has_classes) {
   std::map<int32_t, Indices> classes;
   for (const int32_t i : indices) classes[has_classes ? data.labels()[i] : 0].push_back(i);
@@ -36,7 +48,7 @@ Indices all_indices(const Dataset& data) {
   return {all.begin(), all.end()};
 }
 
-/// Returns a value of an image in gray levels, 0 to 255.  offset: within [C, H, W]
+/// Returns the value at `offset` in the flattened [C, H, W] `image`, scaled to the range 0 to 255.
 double level(const Dataset& data, int32_t image, int64_t offset) {
   offset += image * data.values_per_item();
   return data.is_float() ? 127.5 * (data.floats()[offset] + 1) : data.images()[offset];
@@ -45,6 +57,7 @@ double level(const Dataset& data, int32_t image, int64_t offset) {
 /// Returns the images at `indices`, averaged down to 8 x 8 pixels and at most 3 colors: [images * kPixels, colors].
 MatrixXd thumbnails(const Dataset& data, const Indices& indices) {
   const int64_t H = data.height(), W = data.width(), colors = std::min<int64_t>(data.channels(), 3);
+  // Splits [0, size) into `parts` ranges, and returns the begin and end of range i. No range is empty.
   const auto part = [](int64_t i, int64_t parts, int64_t size) {
     return std::pair(i * size / parts, std::max(i * size / parts + 1, (i + 1) * size / parts));
   };
@@ -63,7 +76,8 @@ MatrixXd thumbnails(const Dataset& data, const Indices& indices) {
   return result;
 }
 
-/// Returns the mean RMS difference between two of the images, in gray levels. Mean colors count a tenth.
+/// Measures how varied the images at `indices` are, as the mean RMS difference of all pairs of their thumbnails, in
+/// gray levels. A difference in mean color counts only a tenth, so that tinted copies do not count as varied.
 double diversity(const Dataset& data, const Indices& indices) {
   const MatrixXd images = thumbnails(data, first(indices, 2 * kPerClass));
   double sum = 0, pairs = 0;
@@ -75,13 +89,16 @@ double diversity(const Dataset& data, const Indices& indices) {
   return sum / std::max(pairs, 1.0);
 }
 
+/// Returns quantile `q` in [0, 1] of `values`, without interpolation.
 double quantile(VectorXd values, double q) {
   std::sort(values.begin(), values.end());
   return values[static_cast<int64_t>(q * static_cast<double>(values.size() - 1))];
 }
 
-/// Returns the Mahalanobis distance of each of `queries` from the first half of `reference`, in the principal color in
-/// which it is largest. The unit is quantile `q` of the distances of the second half. Both are thumbnails().
+/// Returns how far each image in `queries` is from the distribution of the `reference` images. Both are results of
+/// thumbnails(). For each principal component of the reference colors, it fits a Gaussian to the first half of
+/// `reference`, and computes the Mahalanobis distance. It divides that by quantile `q` of the distances of the second
+/// half, so that 1 is an ordinary distance. An image's result is its maximum over the components.
 VectorXd distances(const MatrixXd& queries, const MatrixXd& reference, double q) {
   const MatrixXd centered = reference.rowwise() - reference.colwise().mean();
   const MatrixXd colors = linalg::eigh(linalg::matmul_tn(centered, centered)).vectors;
@@ -90,7 +107,8 @@ VectorXd distances(const MatrixXd& queries, const MatrixXd& reference, double q)
     const auto in_color = [&](const MatrixXd& images) -> MatrixXd {  // [kPixels, images]
       return linalg::matmul(images, colors.col(c)).reshaped(kPixels, images.rows() / kPixels);
     };
-    const MatrixXd own = in_color(reference), fit = own.leftCols(own.cols() / 2);
+    const MatrixXd projected = in_color(reference);
+    const MatrixXd fit = projected.leftCols(projected.cols() / 2);
     const VectorXd mean = fit.rowwise().mean();
     const MatrixXd rows = (fit.colwise() - mean).transpose();
     MatrixXd covariance = linalg::matmul_tn(rows, rows) / static_cast<double>(rows.rows());
@@ -101,32 +119,41 @@ VectorXd distances(const MatrixXd& queries, const MatrixXd& reference, double q)
       x.colwise() -= mean;
       return x.cwiseProduct(linalg::matmul(precision, x)).colwise().mean().cwiseSqrt().transpose();
     };
-    const double unit = std::max(0.5, quantile(distance(own.rightCols(own.cols() / 2)), q));
+    const double unit = std::max(0.5, quantile(distance(projected.rightCols(projected.cols() / 2)), q));
     largest = largest.cwiseMax(distance(in_color(queries)) / unit);
   }
   return largest;
 }
 
-/// Returns `part` of `whole` in percent, rounded up, or -1 of nothing.
+/// Returns `part` as a percentage of `whole`, rounded up. Returns -1 unless `whole` is positive.
 int32_t percent(double part, double whole) {
   return whole > 0 ? static_cast<int32_t>(std::ceil(100 * part / whole)) : -1;
 }
 
-/// Returns the fraction of the `real` images whose k-means cluster has under kMinPartOfShare of its due among the
-/// `fake` ones, as NDB counts bins (Richardson and Weiss 2018). Both are thumbnails(), and `share` of the samples
-/// should be like `real`.
+/// Returns the fraction of the `real` images that the `fake` images do not cover. Like the NDB score (Richardson and
+/// Weiss 2018), it clusters the real images with k-means, and counts the fake images in each cluster. A cluster is
+/// uncovered if it gets less than kMinPartOfShare of the expected count.
+///   fake, real: results of thumbnails()
+///   share: the fraction of the fake images that should resemble `real`
 double uncovered_fraction(const MatrixXd& fake, const MatrixXd& real, double share) {
-  constexpr int kClusters = 8, kRounds = 20, kMinDue = 12;
+  constexpr int kClusters = 8;
+  constexpr int kRounds = 20;
+  constexpr int kMinExpected = 12;  // If fewer samples are expected in the uncovered clusters, the gap may be chance.
   const auto as_columns = [](const MatrixXd& images) -> MatrixXd {
     return images.transpose().reshaped(kPixels * images.cols(), images.rows() / kPixels);
   };
-  // The shares are those of images that did not place the centers.
-  const MatrixXd all = as_columns(real), fit = all.leftCols(all.cols() / 2);
+  // The first half of the real images places the centers, and the second half measures the sizes of the clusters.
+  const MatrixXd real_columns = as_columns(real);
+  const MatrixXd fit = real_columns.leftCols(real_columns.cols() / 2);
   MatrixXd centers = fit.leftCols(kClusters);
   const auto assign = [&](const MatrixXd& x) {  // one-hot [images, clusters]
     const MatrixXd closeness = linalg::matmul_tn(x, centers).rowwise() - centers.colwise().squaredNorm() / 2;
     MatrixXd members = MatrixXd::Zero(x.cols(), kClusters);
-    for (int64_t i = 0, k; i < x.cols(); ++i) closeness.row(i).maxCoeff(&k), members(i, k) = 1;
+    for (int64_t i = 0; i < x.cols(); ++i) {
+      int64_t nearest = 0;
+      closeness.row(i).maxCoeff(&nearest);
+      members(i, nearest) = 1;
+    }
     return members;
   };
   for (int round = 0; round < kRounds; ++round) {
@@ -134,54 +161,60 @@ double uncovered_fraction(const MatrixXd& fake, const MatrixXd& real, double sha
     for (int k = 0; k < kClusters; ++k)
       if (const double size = members.col(k).sum(); size > 0) centers.col(k) = sums.col(k) / size;
   }
-  const VectorXd shares = assign(all.rightCols(all.cols() / 2)).colwise().mean(),
-                 counts = assign(as_columns(fake)).colwise().sum();
+  const VectorXd shares = assign(real_columns.rightCols(real_columns.cols() / 2)).colwise().mean();
+  const VectorXd counts = assign(as_columns(fake)).colwise().sum();
   double uncovered = 0;
   for (int k = 0; k < kClusters; ++k)
     uncovered += counts[k] < kMinPartOfShare * shares[k] * share * counts.sum() ? shares[k] : 0;
-  return uncovered * share * counts.sum() < kMinDue ? 0 : uncovered;
+  return uncovered * share * counts.sum() < kMinExpected ? 0 : uncovered;
 }
 
 /// Returns the teacher's logits for the images of `data` at `indices`.
 auto teacher_logits(Teacher& teacher, const Dataset& data, const Indices& indices) {
   const int64_t C = data.channels(), pixels = data.height() * data.width();
-  std::vector<float> images;
+  std::vector<float> images;  // [images, H, W, C] in [-1, 1]
   for (const int32_t i : indices)
-    for (int64_t v = 0; v < pixels * C; ++v)
-      images.push_back(static_cast<float>(level(data, i, v % C * pixels + v / C) / 127.5 - 1));
+    for (int64_t p = 0; p < pixels; ++p)
+      for (int64_t c = 0; c < C; ++c) images.push_back(static_cast<float>(level(data, i, c * pixels + p) / 127.5 - 1));
   return teacher.logits(images);
 }
 
-/// Returns SiteReport::mask_area, or -1 if too few images should have foreground.
+/// Returns the median foreground area of the masks that `teacher` gives to `samples`, as a percentage of that of the
+/// real masks, and at most 100. Ignores empty masks. Returns -1 if too few real masks have any foreground.
 int32_t compare_mask_areas(Teacher& teacher, const Dataset& samples, const Dataset& real, const Indices& indices) {
   constexpr size_t kMinMasks = 16;
   const int64_t pixels = real.height() * real.width(), M = teacher.task().mask_channels;
-  std::vector<double> own, drawn;
+  std::vector<double> real_areas;
+  std::vector<double> sample_areas;
   for (const int32_t i : first(indices, samples.count()))
-    own.push_back(
+    real_areas.push_back(
         std::ranges::count_if(std::span(*real.annotations().masks).subspan(i * pixels, pixels),
                               [&](uint8_t value) { return value > 0 && !real.annotations().ignores(value); }));
-  std::erase(own, 0);
-  if (own.size() < kMinMasks) return -1;
+  std::erase(real_areas, 0);
+  if (real_areas.size() < kMinMasks) return -1;
   for (const int32_t i : all_indices(samples)) {
     const std::vector<float> logits = teacher_logits(teacher, samples, {i}).masks;
-    double area = 0;
+    double area = 0;  // A pixel is foreground if any of its M logits is positive.
     for (auto row = logits.begin(); row != logits.end(); row += M) area += *std::max_element(row, row + M) > 0;
-    if (area > 0) drawn.push_back(area);
+    if (area > 0) sample_areas.push_back(area);
   }
   const auto median = [](const std::vector<double>& areas) {
     return quantile(VectorXd::Map(areas.data(), areas.size()), 0.5);
   };
-  return drawn.empty() ? 0 : std::min(100, percent(median(drawn), median(own)));
+  return sample_areas.empty() ? 0 : std::min(100, percent(median(sample_areas), median(real_areas)));
 }
 
-/// Returns what the samples lack although they resemble the data, or "".
+/// Describes what is missing from the samples: some kinds of real images, or foreground in their masks. Weights each
+/// site's report by its share of the data. Returns "" if nothing is missing.
 std::string missing_content(const std::vector<DiagnosedSite>& sites) {
   constexpr double kMaxUncovered = 10, kMinMaskArea = 50;  // percent
   double uncovered = 0, area = 0, with_masks = 0;
   for (const auto& [name, share, counts, report] : sites) {
     uncovered += share * std::max(0, report.uncovered);
-    if (report.mask_area >= 0) area += share * report.mask_area, with_masks += share;
+    if (report.mask_area >= 0) {
+      area += share * report.mask_area;
+      with_masks += share;
+    }
   }
   std::vector<std::string> lacks;
   if (uncovered > kMaxUncovered)
@@ -195,39 +228,45 @@ std::string missing_content(const std::vector<DiagnosedSite>& sites) {
   return format_list(lacks);
 }
 
-/// Measures the teacher's recalls on about `count` images.
+/// Tests the teacher on about `count` of the real images at `indices`, and sets the recalls in `report`.
 void test_teacher(Teacher& teacher, const Dataset& real, Indices indices, int64_t count, SiteReport& report) {
   const SupervisedTask& task = teacher.task();
   const int64_t pixels = real.height() * real.width(), M = task.mask_channels;
   if (task.classes > 0) {
     const std::map<int32_t, Indices> classes = by_class(real, indices, /*has_classes=*/true);
     double sum = 0;
-    for (const auto& [label, all] : classes) {
-      const Indices own = first(all, 1 + count / std::ssize(classes));
-      const std::vector<float> logits = teacher_logits(teacher, real, own).classes;
-      for (auto row = logits.begin(); row != logits.end(); row += task.classes)
-        sum += (std::max_element(row, row + task.classes) - row == label) / static_cast<double>(own.size());
+    for (const auto& [label, members] : classes) {
+      const Indices tested = first(members, 1 + count / std::ssize(classes));
+      const std::vector<float> logits = teacher_logits(teacher, real, tested).classes;
+      for (auto row = logits.begin(); row != logits.end(); row += task.classes) {
+        const auto predicted = std::max_element(row, row + task.classes) - row;
+        sum += (predicted == label) / static_cast<double>(tested.size());
+      }
     }
     report.class_recall = percent(sum, static_cast<double>(classes.size()));
   }
   if (M == 0) return;
   const auto mask = [&](int32_t i) { return std::span(*real.annotations().masks).subspan(i * pixels, pixels); };
+  // Prefer masks with more than one value, because they test both foreground and background.
   std::ranges::stable_partition(indices,
                                 [&](int32_t i) { return std::ranges::min(mask(i)) < std::ranges::max(mask(i)); });
-  indices = first(indices, count / 2);  // Masks that have a boundary come first.
+  indices = first(indices, count / 2);
   const std::vector<float> logits = teacher_logits(teacher, real, indices).masks;
   double right[2] = {}, total[2] = {};  // pixels of the background and the foreground
   for (auto row = logits.begin(); const int32_t i : indices)
     for (const uint8_t value : mask(i)) {
-      const bool counts = !real.annotations().ignores(value);
-      total[value > 0] += counts;
-      right[value > 0] += counts && (*std::max_element(row, row + M) > 0) == (value > 0);
+      const bool is_annotated = !real.annotations().ignores(value);
+      const bool is_foreground = value > 0;
+      const bool predicts_foreground = *std::max_element(row, row + M) > 0;
+      total[is_foreground] += is_annotated;
+      right[is_foreground] += is_annotated && predicts_foreground == is_foreground;
       row += M;
     }
   report.background_recall = percent(right[0], total[0]);
   report.foreground_recall = percent(right[1], total[1]);
 }
 
+/// Generates one 8-bit image for each of `labels`, and returns the images as a dataset.
 Dataset draw(Generator& generator, const std::vector<int32_t>& labels, uint64_t seed) {
   constexpr size_t kChunk = 16;  // A site's memory is limited.
   const auto [H, W, C] = generator.spec().sample;
@@ -236,8 +275,10 @@ Dataset draw(Generator& generator, const std::vector<int32_t>& labels, uint64_t 
     const auto part = std::span(labels).subspan(i, std::min(kChunk, labels.size() - i));
     const std::vector<uint8_t> images =
         generator.images({part.begin(), part.end()}, seed, RandomStream::kEvaluation, i);
-    for (int64_t plane = 0; plane < std::ssize(part) * C; ++plane)
-      for (int64_t p = 0; p < H * W; ++p) planes->push_back(images[(plane / C * H * W + p) * C + plane % C]);
+    // Convert from [images, H, W, C] to [images, C, H, W].
+    for (int64_t image = 0; image < std::ssize(part); ++image)
+      for (int64_t c = 0; c < C; ++c)
+        for (int64_t p = 0; p < H * W; ++p) planes->push_back(images[(image * H * W + p) * C + c]);
   }
   return Dataset({.name = "samples",
                   .count = std::ssize(labels),
@@ -253,9 +294,11 @@ Dataset draw(Generator& generator, const std::vector<int32_t>& labels, uint64_t 
 
 DiagnosticSamples diagnostic_samples(Generator& generator) {
   const GeneratorSpec& spec = generator.spec();
-  const int64_t count = std::clamp<int64_t>((1 << 23) / spec.sample.size(), kMaxImages / 4, kMaxImages);
+  constexpr int64_t kValueBudget = 1 << 23;  // Draw fewer samples if they are large, to limit the memory.
+  const int64_t count = std::clamp<int64_t>(kValueBudget / spec.sample.size(), kMaxImages / 4, kMaxImages);
   const Dataset typical = draw(generator, spec.typical_labels(count), 0);
-  // A class that agon has derived from masks matters only if it is common.
+  // Draw extra samples of each class, so that rare classes are tested for collapse too. Classes that agon has derived
+  // from masks matter only if they are common, so they need no extra samples.
   if (spec.classes < 2 || spec.has_foreground_classes()) return {typical, typical};
   Indices labels;
   for (int32_t y = 0; y < std::min(spec.classes, count / 4); ++y) labels.insert(labels.end(), kPerClass, y);
@@ -269,20 +312,25 @@ SiteReport inspect_site(const DiagnosticSamples& samples, Teacher* teacher, cons
   SiteReport report;
   const bool has_classes = samples.by_class.classes() > 0;
   std::map<int32_t, Indices> real_classes = by_class(real, indices, has_classes);
-  for (double lowest = kMinDiversity;
-       const auto& [y, own] : by_class(samples.by_class, all_indices(samples.by_class), has_classes)) {
-    const double expected = diversity(real, real_classes[y]), found = diversity(samples.by_class, own);
-    if (std::ssize(own) < kPerClass || expected < 1 || found >= lowest * expected) continue;
+  // Find the class whose samples vary least compared with its real images, if that ratio is below kMinDiversity.
+  double lowest = kMinDiversity;
+  for (const auto& [y, generated] : by_class(samples.by_class, all_indices(samples.by_class), has_classes)) {
+    const double expected = diversity(real, real_classes[y]);
+    const double found = diversity(samples.by_class, generated);
+    if (std::ssize(generated) < kPerClass || expected < 1) continue;  // too few samples, or identical real images
+    if (found >= lowest * expected) continue;
     lowest = found / expected;
     report.collapsed_class = y;
   }
   const auto count = static_cast<double>(samples.typical.count());
   if (compares_looks && std::ssize(indices) >= kMinImages) {
     const MatrixXd fake = thumbnails(samples.typical, all_indices(samples.typical));
-    const MatrixXd own = thumbnails(real, first(indices, kMaxImages));
-    report.near_samples = percent((distances(fake, own, 0.5).array() < kMaxDistance).cast<double>().sum(), count);
-    report.distance = percent(std::min(10., quantile(distances(own, fake, 1 - kMinPartOfShare * share), 0.5)), 10);
-    report.uncovered = percent(uncovered_fraction(fake, own, share), 1);
+    const MatrixXd site_images = thumbnails(real, first(indices, kMaxImages));
+    report.near_samples =
+        percent((distances(fake, site_images, 0.5).array() < kMaxDistance).cast<double>().sum(), count);
+    report.distance =
+        percent(std::min(10., quantile(distances(site_images, fake, 1 - kMinPartOfShare * share), 0.5)), 10);
+    report.uncovered = percent(uncovered_fraction(fake, site_images, share), 1);
     if (teacher && teacher->task().mask_channels > 0)
       report.mask_area = compare_mask_areas(*teacher, samples.typical, real, indices);
   }
@@ -293,17 +341,20 @@ SiteReport inspect_site(const DiagnosticSamples& samples, Teacher* teacher, cons
 
 Diagnosis diagnose_generator(const std::vector<DiagnosedSite>& sites, const GeneratorSpec& spec) {
   constexpr const char* kRetry = "try another --seed or lower learning rates";
-  double near = 0, compared = 0;  // fractions of the samples, and of the real images
-  double closest = 10;            // the least distance of a site from the samples
+  double near = 0;      // fraction of the samples that resemble a site's images
+  double compared = 0;  // fraction of the real images whose sites were compared with the samples
+  double closest = 10;  // the least distance of a site from the samples
   for (const DiagnosedSite& site : sites)
     if (site.report.distance >= 0) closest = std::min(closest, site.report.distance / 10.);
-  std::vector<std::string> missing;
+  std::vector<std::string> missing;  // sites whose look the samples lack
   for (const DiagnosedSite& site : sites) {
     const SiteReport& report = site.report;
-    // A site with few images of a class does not speak for it: they may be more varied than the others.
+    // Believe a report of collapse only if the site has at least half as many images of that class as any other site. A
+    // few images may be unusually varied, and so make the samples look collapsed.
     const int32_t y = report.collapsed_class;
     const auto held = [&](const DiagnosedSite& by) { return spec.classes > 0 ? by.class_counts[y] : by.share; };
-    if (y >= 0 && y < std::max<int64_t>(1, spec.classes) && 2 * held(site) >= held(std::ranges::max(sites, {}, held))) {
+    const bool is_valid_class = y >= 0 && y < std::max<int64_t>(1, spec.classes);
+    if (is_valid_class && 2 * held(site) >= held(std::ranges::max(sites, {}, held))) {
       const std::string name = y < std::ssize(spec.class_names) ? spec.class_names[y] : std::to_string(y);
       return {Diagnosis::kCollapsed,
               "the generator has collapsed: " +
@@ -315,9 +366,9 @@ Diagnosis diagnose_generator(const std::vector<DiagnosedSite>& sites, const Gene
     if (report.near_samples < 0) continue;
     near += report.near_samples / 100.;
     compared += site.share;
-    if (site.share >= kMinShare && (report.near_samples / 100. < kMinPartOfShare * site.share ||
-                                    report.distance / 10. > kMaxDistance * std::max(1., closest)))
-      missing.push_back(site.name);
+    const bool has_too_few_samples = report.near_samples / 100. < kMinPartOfShare * site.share;
+    const bool is_far_from_samples = report.distance / 10. > kMaxDistance * std::max(1., closest);
+    if (site.share >= kMinShare && (has_too_few_samples || is_far_from_samples)) missing.push_back(site.name);
   }
   if (near < compared / 4)
     return {Diagnosis::kPoorFit, fmt::format("the samples are far from the data: only {:.0f}% resemble real images in "
@@ -338,8 +389,13 @@ Diagnosis diagnose_generator(const std::vector<DiagnosedSite>& sites, const Gene
 }
 
 std::string diagnose_teacher(const std::vector<DiagnosedSite>& sites) {
-  int32_t foreground = -1, background = -1;
-  double recall = 0, tested = 0, constant = 0;  // sums over the classes of all sites
+  // The best recalls of mask pixels at any site, in percent; -1 if no site has such pixels.
+  int32_t foreground = -1;
+  int32_t background = -1;
+  // The teacher is tested on each pair of a site and one of its classes.
+  double tested = 0;    // number of such pairs
+  double recall = 0;    // sum of the teacher's recalls
+  double constant = 0;  // the same sum for the best baseline that always predicts one class
   std::map<size_t, double> sites_with_class;
   for (const auto& [name, share, counts, report] : sites) {
     foreground = std::max(foreground, report.foreground_recall);
@@ -348,10 +404,12 @@ std::string diagnose_teacher(const std::vector<DiagnosedSite>& sites) {
       if (counts[y] == 0) continue;
       recall += report.class_recall / 100.;
       ++tested;
-      constant = std::max(constant, ++sites_with_class[y]);  // of a teacher that always names one class
+      ++sites_with_class[y];
+      constant = std::max(constant, sites_with_class[y]);
     }
   }
   constexpr const char* kAdvice = "raise teacher.steps, or pass --no-teacher to agon sample";
+  // The teacher must close at least a tenth of the gap between the baseline and a perfect score.
   if (constant < tested && recall < constant + 0.1 * (tested - constant))
     return fmt::format(
         "the teacher is hardly better than guessing: it has a balanced accuracy of {:.0f}%, "
@@ -362,7 +420,8 @@ std::string diagnose_teacher(const std::vector<DiagnosedSite>& sites) {
         "all masks are {}, so the teacher has nothing to learn; check them with agon data preview, or pass --masks "
         "none",
         foreground < 0 ? "empty" : "full");
-  if (foreground < 0 || std::min(foreground, background) > 5) return "";
+  constexpr int32_t kUselessRecall = 5;  // percent
+  if (foreground < 0 || std::min(foreground, background) > kUselessRecall) return "";
   return fmt::format("the teacher marks almost {} as foreground in its own training images; check the masks, {}",
                      foreground < background ? "nothing" : "everything", kAdvice);
 }

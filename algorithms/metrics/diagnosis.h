@@ -11,16 +11,26 @@
 
 namespace agon {
 
-/// Holds all that a site tells the others about the final generator and teacher. -1 means none, or not measured.
+/// Holds the result of comparing the final generator and teacher with one site's images. The site sends these numbers
+/// to the other participants. A field is -1 if it was not measured.
 struct SiteReport {
-  int32_t collapsed_class = -1;    ///< the least varied class if it has collapsed; 0 for unlabeled samples
-  int32_t near_samples = -1;       ///< percent of the samples that resemble the site's images
-  int32_t distance = -1;           ///< of the site's images from the samples, 0 to 100; up to 10 is typical
-  int32_t class_recall = -1;       ///< the teacher's, in percent, as a mean over the site's classes
-  int32_t foreground_recall = -1;  ///< the teacher's, in percent of the foreground pixels of the site's masks
-  int32_t background_recall = -1;  ///< likewise for their background
-  int32_t uncovered = -1;          ///< percent of the site's images that are in clusters with hardly any samples
-  int32_t mask_area = -1;  ///< median foreground of the samples that have any, in percent of the site's, up to 100
+  /// The class whose samples vary least, if they have collapsed, and otherwise -1. Unlabeled samples count as class 0.
+  int32_t collapsed_class = -1;
+  /// Percentage of the samples that resemble the site's images.
+  int32_t near_samples = -1;
+  /// Median distance of the site's images from the samples, scaled to the range 0 to 100. Up to 10 is typical.
+  int32_t distance = -1;
+  /// The teacher's recall in percent, averaged over the site's classes.
+  int32_t class_recall = -1;
+  /// Percentage of the foreground pixels in the site's masks that the teacher marks as foreground.
+  int32_t foreground_recall = -1;
+  /// Percentage of the background pixels in the site's masks that the teacher marks as background.
+  int32_t background_recall = -1;
+  /// Percentage of the site's images that are in clusters with hardly any samples.
+  int32_t uncovered = -1;
+  /// Median foreground area of the samples' masks, as a percentage of that of the site's masks, and at most 100. Empty
+  /// masks do not count.
+  int32_t mask_area = -1;
 };
 
 /// Describes a site, or all training data of a run without sites.
@@ -31,7 +41,8 @@ struct DiagnosedSite {
   SiteReport report = {};
 };
 
-/// Holds 8-bit samples without rejection, which are the same in every process.
+/// Holds the generated 8-bit images that a diagnosis examines. Every process draws the same images, and the teacher
+/// does not filter them.
 struct DiagnosticSamples {
   Dataset typical;   ///< with the class frequencies of the data
   Dataset by_class;  ///< with a few samples of each class
@@ -40,9 +51,11 @@ struct DiagnosticSamples {
 /// Draws the samples for inspect_site(). Throws Error(kRun) if a pixel is not finite.
 DiagnosticSamples diagnostic_samples(Generator& generator);
 
-/// Compares `samples`, and `teacher` unless that is null, with a site's images: `indices` of `real` (none: all).
-///   share: see DiagnosedSite;  compares_looks: false leaves out SiteReport::near_samples, distance, uncovered and
-///   mask_area
+/// Compares the generated `samples` with a site's real images, and tests the teacher on those images.
+///   teacher: may be null
+///   indices: selects the site's images in `real`; if empty, all images are the site's
+///   share: the site's fraction of all training images
+///   compares_looks: if false, SiteReport::near_samples, distance, uncovered and mask_area are not measured
 SiteReport inspect_site(const DiagnosticSamples& samples, Teacher* teacher, const Dataset& real,
                         std::vector<int32_t> indices, double share, bool compares_looks = true);
 
@@ -53,9 +66,9 @@ struct Diagnosis {
   std::string text = {};
 };
 
-/// Diagnoses the generator by the reports of the `sites`, which may hold any values.
+/// Diagnoses the generator from the reports of all `sites`. A hostile site may have reported arbitrary numbers.
 Diagnosis diagnose_generator(const std::vector<DiagnosedSite>& sites, const GeneratorSpec& spec);
-/// Returns what is wrong with the teacher, and what to do about it, or "".
+/// Returns what is wrong with the teacher, and what to do about it. Returns "" if nothing is wrong.
 std::string diagnose_teacher(const std::vector<DiagnosedSite>& sites);
 
 }  // namespace agon

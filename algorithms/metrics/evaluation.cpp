@@ -51,6 +51,7 @@ struct Fold {
   bool has(int64_t row) const { return (row % folds == remainder) != complement; }
 };
 
+/// Returns the logits and features of the images that `fold` selects.
 FeatureExtractor::Output rows_of(const FeatureExtractor::Output& output, const Fold& fold) {
   FeatureExtractor::Output rows{.classes = output.classes, .width = output.width};
   for (int64_t i = 0; i < output.count; ++i) {
@@ -94,7 +95,8 @@ struct Statistics {
   std::vector<int64_t> classes;  // [classes], histogram of the predictions
 };
 
-/// Holds the statistics of the real images: for all of them, and with each jackknife fold left out.
+/// Holds the features of the real images, and their statistics. For the jackknife estimate of standard errors, it also
+/// holds the statistics with each of kFolds folds left out in turn.
 struct Reference {
   Reference() = default;
   Reference(FeatureExtractor::Output extracted, bool jackknife)
@@ -130,7 +132,8 @@ std::map<std::string, FeatureStatistics> class_statistics(const FeatureExtractor
   return statistics;
 }
 
-/// Blends each image, with weight `times`, with the `others` images that follow it, with weight 1 each.
+/// Degrades `count` images by replacing each with a weighted mean of itself and the next `others` images. The image
+/// itself has the weight `times`, and each other image the weight 1.
 std::vector<uint8_t> blend_images(std::span<const uint8_t> images, int64_t count, int times, int others) {
   const size_t size = images.size() / static_cast<size_t>(count);
   std::vector<uint8_t> result(images.size());
@@ -160,7 +163,7 @@ void Scores::describe(const FeatureExtractor& source) {
   const ExtractorCard& card = source.card();
   if (card.inception)
     features = "Inception-v3";
-  else if (card.pretrained)  // Its scores depend on the size to which images are resized.
+  else if (card.pretrained)  // the model's name without its owner, and the input size, which affects the scores
     features = fmt::format("{} at {} px", card.source.substr(card.source.rfind('/', card.source.size() - 2) + 1),
                            card.input.height);
   else
@@ -177,7 +180,8 @@ void Scores::describe(const FeatureExtractor& source) {
 
 void check_comparable(const Dataset& real, const Dataset& generated) {
   const auto kind = [](const Dataset& data) {
-    return data.is_points() ? "points" : data.is_float() ? "floats" : "images";
+    if (data.is_points()) return "points";
+    return data.is_float() ? "floats" : "images";
   };
   if (generated.is_points() != real.is_points() || shape_of(generated) != shape_of(real))
     fail(ErrorCode::kUsage, "expected {} of shape {} as in {}, got {} of shape {} in {}", kind(real),
@@ -251,6 +255,7 @@ struct Evaluator::Impl {
   Scores score(Generator& generator, uint64_t seed, uint64_t iteration);
 };
 
+/// Opens or trains the feature extractor that eval.extractor selects. For "none", notes why there are no scores.
 void Evaluator::Impl::choose_extractor(const EvaluationOptions& options, const DataSource& data,
                                        const ExtractorCallback& on_progress, const std::string& folder) {
   if (options.extractor == "none")
@@ -264,6 +269,8 @@ void Evaluator::Impl::choose_extractor(const EvaluationOptions& options, const D
   if (extractor) extractor->watch(on_progress);
 }
 
+/// Computes the features and statistics of the real images, and runs the sanity check of the scores. The reference for
+/// scoring is the test split if there is one, and otherwise `train`. With scope.all_real, it is both together.
 void Evaluator::Impl::prepare_reference(const Dataset& train) {
   std::vector<int32_t> chosen;
   std::vector<std::string> names;
@@ -271,7 +278,9 @@ void Evaluator::Impl::prepare_reference(const Dataset& train) {
   const auto add_features = [&](const Dataset& data) {
     chosen = evaluation_indices(data, scope.all_real ? data.count() : samples);
     const FeatureExtractor::Output more = extractor->extract_cached(data, chosen);
-    output.count += more.count, output.classes = more.classes, output.width = more.width;
+    output.count += more.count;
+    output.classes = more.classes;
+    output.width = more.width;
     output.logits.insert(output.logits.end(), more.logits.begin(), more.logits.end());
     output.features.insert(output.features.end(), more.features.begin(), more.features.end());
     std::ranges::copy(class_names_at(data, chosen), std::back_inserter(names));
@@ -279,12 +288,16 @@ void Evaluator::Impl::prepare_reference(const Dataset& train) {
   add_features(train);
   training = feature_statistics(output.features, output.count, output.width);
   if (base.split == "test") {
-    if (!scope.all_real) output = {}, names.clear();
+    if (!scope.all_real) {  // Replace the training images by the test images.
+      output = {};
+      names.clear();
+    }
     add_features(real);
   }
   if (scope.all_real) base.split = "all";
   if (scope.by_class) real_by_class = class_statistics(output, names);
-  // These scores are reported as in the literature, without sanity check or (slow) standard errors.
+  // With a published extractor or with all real images, report the scores as papers do: without the sanity check, and
+  // without standard errors, which would be slow.
   const bool as_published = extractor->card().is_published() || scope.all_real;
   reference = Reference(std::move(output), /*jackknife=*/!as_published);
   if (as_published) return;
@@ -296,8 +309,9 @@ void Evaluator::Impl::prepare_reference(const Dataset& train) {
   base.unreliable = run_sanity_check(images_of(real, chosen));
 }
 
-/// Runs the sanity check. Scores four sets of known quality against one half of the real images: the other half, the
-/// same lightly blended, the same heavily blended, and noise.
+/// Returns the names of the scores that are unreliable on the real `images`. It takes the odd-numbered images as the
+/// reference, and scores four sets of known quality against them: the even-numbered images, lightly and heavily blended
+/// versions of those, and noise.
 std::vector<std::string> Evaluator::Impl::run_sanity_check(std::span<const uint8_t> images) {
   const int64_t half = reference.output.count / 2, bytes = half * shape.size();
   // With too few images for the check, distrust the scores that blurred images often fool.
@@ -317,6 +331,8 @@ std::vector<std::string> Evaluator::Impl::run_sanity_check(std::span<const uint8
                          {score_of(blend_images(even, half, 1, 7)), score_of(noise)});
 }
 
+/// Computes the scores that need only summary statistics: the Frechet distances, the Inception score and the total
+/// variation distance. `output` and `statistics` describe the generated images.
 Scores Evaluator::Impl::compare(const FeatureExtractor::Output& output, const Statistics& statistics,
                                 const Statistics& real_statistics) const {
   Scores s = base;
@@ -332,25 +348,27 @@ Scores Evaluator::Impl::compare(const FeatureExtractor::Output& output, const St
   return s;
 }
 
+/// Computes the scores that compare pairs of generated and real images: KID, precision, recall, density and coverage.
 Scores Evaluator::Impl::overlap_with(const FeatureExtractor::Output& output,
                                      const FeatureExtractor::Output& real_output) const {
   Scores s = base;
   s.kid = mean_over_groups(std::min(output.count, real_output.count), kKernelGroup, [&](int64_t g, int64_t groups) {
-    const auto x = group_of(real_output.features, output.width, g, groups),
-               y = group_of(output.features, output.width, g, groups);
+    const auto x = group_of(real_output.features, output.width, g, groups);
+    const auto y = group_of(output.features, output.width, g, groups);
     return kernel_distance(x, std::ssize(x) / output.width, y, std::ssize(y) / output.width, output.width);
   });
   const int64_t neighbors = extractor->card().is_published() ? kPublishedNeighbors : kNeighbors;
   if (std::min(output.count, real_output.count) <= neighbors) return s;
-  const PrecisionRecall o =
+  const PrecisionRecall overlap =
       precision_recall(real_output.features, real_output.count, output.features, output.count, output.width, neighbors);
-  s.precision = o.precision;
-  s.recall = o.recall;
-  s.density = o.density;
-  s.coverage = o.coverage;
+  s.precision = overlap.precision;
+  s.recall = overlap.recall;
+  s.density = overlap.density;
+  s.coverage = overlap.coverage;
   return s;
 }
 
+/// Scores the generated images whose features are `output` against the real images of `target`, with standard errors.
 Scores Evaluator::Impl::score(const FeatureExtractor::Output& output, const Reference& target) const {
   Scores s = extended ? overlap_with(output, target.output) : base;
   const Statistics all(output);
@@ -363,6 +381,9 @@ Scores Evaluator::Impl::score(const FeatureExtractor::Output& output, const Refe
   s.samples = output.count;
   s.real_samples = target.output.count;
   if (output.count < 2 * kFolds || target.leave_one_out.empty()) return s;
+
+  // Estimate the standard errors by the jackknife: compute the scores again with each fold left out. The scores that
+  // compare all pairs of images use only a subset, to limit their quadratic cost.
   std::vector<Scores> leave_one_out, overlaps;
   const FeatureExtractor::Output subset = subsample_rows(output), real_subset = subsample_rows(target.output);
   for (int64_t g = 0; g < kFolds; ++g) {
@@ -374,24 +395,31 @@ Scores Evaluator::Impl::score(const FeatureExtractor::Output& output, const Refe
   s.estimate_standard_errors(leave_one_out);
   s.estimate_standard_errors(overlaps, static_cast<double>(subset.count) / static_cast<double>(output.count));
   s.standard_error.erase("precision");  // a single real outlier can dominate it, which breaks the jackknife
+  // The jackknife does not vary the real class frequencies, so add their sampling error to that of tvd.
   if (const auto error = s.standard_error.find("tvd"); error != s.standard_error.end() && !real_classes.empty())
     error->second = std::hypot(error->second, total_variation_stderr(all.classes, real_classes));
   return s;
 }
 
+/// Scores generated images, adds the Frechet distance within each class, and hides the unreliable scores. `classes`
+/// holds the class name of each image, and may be empty.
 Scores Evaluator::Impl::score_images(const FeatureExtractor::Output& output, const std::vector<std::string>& classes) {
   Scores s = score(output, reference);
   if (!real_by_class.empty()) {
     std::vector<double> distances;
-    for (const auto& [name, statistics] : class_statistics(output, classes))
-      if (real_by_class.contains(name))
-        distances.push_back(s.fd_by_class[name] = frechet_distance(statistics, real_by_class.at(name)));
+    for (const auto& [name, statistics] : class_statistics(output, classes)) {
+      if (!real_by_class.contains(name)) continue;
+      const double distance = frechet_distance(statistics, real_by_class.at(name));
+      s.fd_by_class[name] = distance;
+      distances.push_back(distance);
+    }
     if (distances.size() > 1) s.intra_fd = mean_of(distances);
   }
   s.mark_unreliable(base.unreliable);
   return s;
 }
 
+/// Scores `count` generated points by how well they cover the modes of the data, with jackknife standard errors.
 Scores Evaluator::Impl::score_points(std::span<const float> points, int64_t count) const {
   const int64_t width = shape.channels, modes = std::ssize(real.centers()) / width;
   const auto covered = [&](std::span<const float> subset) {
@@ -418,6 +446,7 @@ Scores Evaluator::Impl::score_points(std::span<const float> points, int64_t coun
   return s;
 }
 
+/// Generates the images or points for one evaluation.
 Evaluator::Impl::Samples Evaluator::Impl::generate(Generator& generator, uint64_t seed, uint64_t iteration) {
   const GeneratorSpec& spec = generator.spec();
   check_comparable(real, spec);
@@ -425,7 +454,8 @@ Evaluator::Impl::Samples Evaluator::Impl::generate(Generator& generator, uint64_
   std::vector<int32_t> labels(samples);
   HostRandom random(seed, RandomStream::kEvaluation, kServerRandomId, iteration);
   std::vector<int64_t> wanted = train_data.class_counts_in_order(spec.class_names, spec.classes);
-  if (wanted.empty()) {  // sites and the evaluation data may each lack classes
+  if (wanted.empty()) {
+    // The generator and the data have different classes. Draw those that they share, or else all classes equally.
     const std::vector<int64_t> counts = train_data.class_counts();
     wanted.assign(spec.classes, 0);
     for (int64_t label = 0; label < train_data.classes(); ++label)
@@ -434,10 +464,16 @@ Evaluator::Impl::Samples Evaluator::Impl::generate(Generator& generator, uint64_
         wanted[found - spec.class_names.begin()] = counts[label];
     if (std::ranges::count(wanted, 0) == spec.classes) wanted.assign(spec.classes, 1);
   }
-  const int64_t all = std::accumulate(wanted.begin(), wanted.end(), int64_t{0});
+  const int64_t total = std::accumulate(wanted.begin(), wanted.end(), int64_t{0});
   if (spec.classes > 0)
-    for (int32_t& label : labels)
-      for (int64_t at = random.randint(all); at >= wanted[label]; ++label) at -= wanted[label];
+    for (int32_t& label : labels) {
+      // Pick a random one of the `total` images, and find its class.
+      int64_t position = random.randint(total);
+      while (position >= wanted[label]) {
+        position -= wanted[label];
+        ++label;
+      }
+    }
 
   Samples generated;
   if (scope.by_class && spec.classes > 0)
@@ -446,7 +482,8 @@ Evaluator::Impl::Samples Evaluator::Impl::generate(Generator& generator, uint64_
   if (!real.is_points()) {
     generated.images = generator.images(labels, seed, RandomStream::kEvaluation, iteration);
   } else {
-    for (int64_t first = 0, chunk = affordable_batch(*spec.network, samples); first < samples; first += chunk) {
+    const int64_t chunk = affordable_batch(*spec.network, samples);
+    for (int64_t first = 0; first < samples; first += chunk) {
       const Tensor x = generator.sample({labels.begin() + first, labels.begin() + std::min(samples, first + chunk)},
                                         seed, RandomStream::kEvaluation, iteration, first);
       std::ranges::copy(to_host<float>(generator.device(), x.data, x.size_per_replica()),
@@ -462,6 +499,7 @@ Scores Evaluator::Impl::score(const Samples& generated) {
 }
 
 Scores Evaluator::Impl::score(Generator& generator, uint64_t seed, uint64_t iteration) {
+  // If scoring is off, skip the sampling. A generator of the wrong shape still goes on to generate(), which throws.
   if (!base.note.empty() && generator.spec().sample == shape) return base;
   return score(generate(generator, seed, iteration));
 }
@@ -469,8 +507,8 @@ Scores Evaluator::Impl::score(Generator& generator, uint64_t seed, uint64_t iter
 void check_scorable(const Settings& settings, const DataSource& data) {
   const Dataset& real = data.test ? *data.test : data.train;
   const bool points = real.is_points();  // point scores also use the training split
-  if ((real.count() == 1 || (points && data.train.count() == 1)) &&
-      (points || settings.get<EvaluationOptions>().extractor != "none"))
+  const bool has_single_item = real.count() == 1 || (points && data.train.count() == 1);
+  if (has_single_item && (points || settings.get<EvaluationOptions>().extractor != "none"))
     fail(ErrorCode::kData, "expected at least 2 real {} in {} to score against, got 1", points ? "points" : "images",
          (real.count() == 1 ? real : data.train).name());
 }
@@ -503,6 +541,7 @@ Evaluator::Evaluator(std::shared_ptr<Device> device, const Settings& settings, c
                                     std::min(e.samples, data.train.count()), e.shape.channels);
     return;
   }
+  // On MNIST-like data, the Inception score is called the MNIST score.
   e.base.score_name = e.shape == Shape{28, 28, 1} && data.train.classes() == 10 ? "ms" : "is";
   e.choose_extractor(settings.get<EvaluationOptions>(), data, on_progress, fallback_folder);
   if (!e.extractor) return;
@@ -534,7 +573,7 @@ Scores Evaluator::evaluate(Generator& generator, int64_t count,
   for (const GeneratorMixture& mixture : mixtures) {
     const HostRandom random(seed, RandomStream::kEvaluation, kServerRandomId, iteration, /*draw=*/1);
     const std::vector<size_t> from = sampled_members(mixture, e.samples, random);
-    Impl::Samples mixed;
+    Impl::Samples mixed;  // Sample i comes from the mixture's member from[i].
     for (size_t i = 0; i < from.size(); ++i) {
       const Impl::Samples& source = generated[mixture.members[from[i]]];
       append_row(mixed.images, source.images, i, e.shape.size());

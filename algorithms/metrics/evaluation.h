@@ -20,8 +20,10 @@
 
 namespace agon {
 
-/// Returns the keys of the scores that fail the sanity check: they do not rank `real` above every one of `bad`, or they
-/// rank the slightly `damaged` images above `real` by more than two standard errors.
+/// Returns the names of the scores that do not work on a dataset. The arguments are the scores of real images, of
+/// slightly damaged images, and of several sets of bad images such as noise. A score fails this sanity check unless it
+/// ranks the real images above all bad sets. It also fails if it prefers the damaged images to the real ones by more
+/// than two standard errors.
 std::vector<std::string> find_unreliable(const Scores& real, const Scores& damaged, const std::vector<Scores>& bad);
 
 /// Averages the scores of several generators, and adds the sample standard deviation and best value of fd and score.
@@ -54,21 +56,22 @@ struct EvaluationOptions {
 /// Returns the declarations of the `eval.*` keys.
 std::vector<Settings::Option> evaluation_options();
 
-/// Returns up to `wanted` random indices. They do not depend on the run's seed, which keeps scores comparable.
+/// Returns the indices of up to `wanted` random items of `data`. They do not depend on the run's seed, which keeps
+/// scores comparable.
 std::vector<int32_t> evaluation_indices(const Dataset& data, int64_t wanted);
 
-/// Throws Error(kData) if there is only one real sample.
+/// Checks that `data` has enough real samples to score against. Throws Error(kData) if it has only one.
 void check_scorable(const Settings& settings, const DataSource& data);
 /// Throws Error(kUsage) if `generated` and `real` differ in shape, and Error(kData) for fewer than 2 generated samples.
 void check_comparable(const Dataset& real, const Dataset& generated);
 /// Throws Error(kUsage) if the generator's samples and `real` differ in shape.
 void check_comparable(const Dataset& real, const GeneratorSpec& generator);
 
-/// Opens the feature extractor that `options` names, for images of `shape`. Throws Error(kUsage) if it is "auto" or
-/// "none", or does not fit them.
+/// Opens the feature extractor that `options` names, for images of `shape`. Throws Error(kUsage) if eval.extractor is
+/// "auto" or "none", or if the extractor does not accept that shape.
 FeatureExtractor open_extractor(std::shared_ptr<Device> device, const EvaluationOptions& options, const Shape& shape);
 
-/// Selects what an Evaluator does beyond the scores of a run.
+/// Holds the options of an Evaluator that `agon eval` and `agon audit` use, but training does not.
 struct EvaluationScope {
   bool by_class = false;  ///< computes Scores::fd_by_class
   bool all_real = false;  ///< compares with all training and held-out images, without standard errors or a sanity check
@@ -96,14 +99,16 @@ class Evaluator {
   /// Scores `eval.samples` generated images (quantized to 8 bits) or points. Noise and labels depend only on `seed` and
   /// `iteration`; labels follow the class frequencies of the training data.
   Scores evaluate(Generator& generator, uint64_t seed, uint64_t iteration);
-  /// Scores mixtures of `count` generators and returns ranked_scores(). Loads weights(i) into `generator` and samples
-  /// it once, with the same noise for every i; the mixtures share these samples.
+  /// Scores several `mixtures`, whose members are among `count` generators, and ranks them with ranked_scores().
+  /// weights(i) returns the weights of generator i, which this function loads into `generator`. Each generator is
+  /// sampled only once, from the same noise, and all mixtures draw from these samples.
   Scores evaluate(Generator& generator, int64_t count, const std::function<GeneratorWeights(int64_t index)>& weights,
                   std::span<const GeneratorMixture> mixtures, uint64_t seed, uint64_t iteration);
   /// Scores up to `eval.samples` items of an existing dataset, chosen in a fixed random order.
   Scores evaluate(const Dataset& generated);
 
-  /// Returns true if train_distance() is available and reliable. The next three functions require it.
+  /// Returns true if train_distance() is available and reliable. features(), empty_features() and train_distance() may
+  /// be called only in that case.
   bool has_train_distance() const;
   /// Returns the features of `eval.samples` samples, drawn as in evaluate().
   Features features(Generator& generator, uint64_t seed, uint64_t iteration);

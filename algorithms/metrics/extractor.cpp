@@ -22,7 +22,7 @@
 namespace agon {
 namespace {
 
-// These two strings are part of the file format: existing files, including mnist.safetensors, contain them.
+// This spelling is part of the file format: existing files, including mnist.safetensors, contain it.
 constexpr const char* kUnlabeledKey = "unlabelled";
 // Images per forward pass. A fixed size needs only one plan and little memory.
 constexpr int64_t kChunk = 100, kPublishedChunk = 8;
@@ -94,8 +94,9 @@ int64_t rotated_index(int64_t row, int64_t column, int64_t height, int64_t width
   return to[quarters][0] * width + to[quarters][1];
 }
 
-/// Resizes an image for a published network, replicating a gray channel three times. Inception-v3 gets floats, as in
-/// clean-fid; the others get bytes, as Pillow gives them to Stein et al. (2023).
+/// Resizes `image` of shape `from` to the input size of Inception-v3 or a pretrained model, and expands gray to RGB.
+/// For Inception-v3, the resized values are not rounded, as in clean-fid. For the other models, they are rounded to 8
+/// bits, as in Stein et al. (2023).
 void resize(const uint8_t* image, const Shape& from, float* to, const ExtractorCard& card) {
   const Shape& size = card.input;
   if (card.inception) {
@@ -104,7 +105,9 @@ void resize(const uint8_t* image, const Shape& from, float* to, const ExtractorC
     const Image original{from.height, from.width, from.channels, {image, image + from.size()}};
     std::ranges::copy(agon::resize(original, size.height, size.width, Resize::kStretch).pixels, to);
   }
-  for (int64_t i = size.height * size.width; i-- > 0 && from.channels == 1;) {
+  if (from.channels != 1) return;
+  // Expand gray to RGB in place. Going backward overwrites no value that is still needed.
+  for (int64_t i = size.height * size.width - 1; i >= 0; --i) {
     const float gray = to[i];
     std::fill_n(to + i * size.channels, size.channels, gray);
   }
@@ -153,16 +156,19 @@ int64_t default_steps(int64_t per_epoch, int64_t classes) {
                   classes <= kFewClasses ? kFewClassesSteps : kMinSteps);
 }
 
-/// Returns the weights of `model` for `network`, which differs only in keeping just the first logits.
+/// Returns the weights of `model` without its surplus logits. `network` must equal the model's network, except that its
+/// last linear layer may have fewer outputs.
 std::vector<float> truncate_logits(const Network& network, const BatchedModel& model) {
-  const std::vector<float> all = model.replica_weights(0);
+  const std::vector<float> trained = model.replica_weights(0);
   const Network::Node &from = model.network().nodes().back(), &to = network.nodes().back();
   const int64_t old_classes = from.out.size(), new_classes = to.out.size();
   std::vector<float> weights(network.parameters());
-  std::copy_n(all.begin(), to.offsets[0], weights.begin());
+  // Copy the earlier layers unchanged, and then the kept columns of the last layer's weight and bias.
+  std::copy_n(trained.begin(), to.offsets[0], weights.begin());
   for (int64_t row = 0; row < to.in.size(); ++row)
-    std::copy_n(&all[from.offsets[0] + row * old_classes], new_classes, &weights[to.offsets[0] + row * new_classes]);
-  std::copy_n(&all[from.offsets[1]], new_classes, &weights[to.offsets[1]]);
+    std::copy_n(&trained[from.offsets[0] + row * old_classes], new_classes,
+                &weights[to.offsets[0] + row * new_classes]);
+  std::copy_n(&trained[from.offsets[1]], new_classes, &weights[to.offsets[1]]);
   return weights;
 }
 
@@ -205,7 +211,8 @@ FeatureExtractor FeatureExtractor::pretrained(std::shared_ptr<Device> device, co
     return std::make_shared<Network>("feature extractor", card.input, layers,
                                      NetworkOptions{.find_model = [files](const std::string&) { return files; }});
   };
-  if (const Shape out = build()->output(); out.height < out.width)  // a row of tokens
+  // A transformer returns a row of tokens, of which the first is the class token. A CNN returns a feature map.
+  if (const Shape out = build()->output(); out.height < out.width)
     layers.push_back({"crop", {{"height", 1}, {"width", 1}}, "eval.extractor"});
   else
     layers.push_back({"adaptive_avg_pool2d", {{"output_size", 1}}, "eval.extractor"});
@@ -228,10 +235,12 @@ FeatureExtractor FeatureExtractor::read(std::shared_ptr<Device> device, const Sa
   try {
     card = card_from_json(parse_json(file.metadata("card")));
     const auto is_valid = [](int64_t side) { return side >= 1 && side <= kMaxSide; };
-    if (!is_valid(card.input.height) || !is_valid(card.input.width) || !is_valid(card.input.channels) ||
-        card.input.size() > kMaxValues || card.classes < 1 || (card.inception && card.input.channels != 3))
+    const bool has_valid_shape = is_valid(card.input.height) && is_valid(card.input.width) &&
+                                 is_valid(card.input.channels) && card.input.size() <= kMaxValues;
+    if (!has_valid_shape || card.classes < 1 || (card.inception && card.input.channels != 3))
       fail(ErrorCode::kData, "its metadata declares images of shape {} in {} classes", card.input.text(), card.classes);
     const auto network = extractor_network(card);
+    // The network must have two outputs, logits and features, and neither batch statistics nor frozen weights.
     if (network->output() != Shape{1, 1, card.classes} || network->outputs().size() != 2 ||
         network->state() + network->frozen() != 0)
       fail(ErrorCode::kData, "its network outputs {}, expected one logit for each of {} classes",
@@ -307,19 +316,24 @@ FeatureExtractor::Output FeatureExtractor::extract(const Dataset& data, std::spa
     fail(ErrorCode::kUsage, "expected images of {} for the feature extractor trained on {}, got {} in {}",
          image_shape_.text(), card_.source, shape.text(), data.name());
   std::vector<uint8_t> image;
-  return run(std::ssize(indices), [&](int64_t i) { return (image = images_of(data, indices.subspan(i, 1))).data(); });
+  return run(std::ssize(indices), [&](int64_t i) {
+    image = images_of(data, indices.subspan(i, 1));
+    return image.data();
+  });
 }
 
 FeatureExtractor::Output FeatureExtractor::run(int64_t count, const std::function<const uint8_t*(int64_t)>& image) {
-  const int64_t input = card_.input.size(), max = input_.view().batch;
-  const size_t features = model_->network().outputs().size() - 1;
-  const float scale = card_.pretrained ? 1 / 127.5f : kPixelScale, shift = card_.pretrained ? -1 : kPixelShift;
+  const int64_t input = card_.input.size();  // values in one image
+  const int64_t batch = input_.view().batch;
+  const size_t features = model_->network().outputs().size() - 1;  // index of the output with the features
+  const float scale = card_.pretrained ? 1 / 127.5f : kPixelScale;
+  const float shift = card_.pretrained ? -1 : kPixelShift;
   Output output{.count = count, .classes = card_.classes, .width = model_->network().output(features).size()};
   output.logits.resize(count * output.classes);
   output.features.resize(count * output.width);
   std::vector<float> chunk;
-  for (int64_t first = 0; first < count; first += max) {
-    const int64_t n = std::min(max, count - first);
+  for (int64_t first = 0; first < count; first += batch) {
+    const int64_t n = std::min(batch, count - first);
     chunk.resize(n * input);
     for (int64_t i = 0; i < n; ++i)
       if (card_.is_published())
@@ -382,15 +396,17 @@ Dataset make_pretext_dataset(const Dataset& data, int64_t classes) {
   const auto pixels = std::make_shared<SampleBuffer>(count * size);
   std::vector<int32_t> labels;
   for (int64_t i = 0; i < count; ++i) {
-    const int64_t transform = i % transforms, quarters = transform / 2 * 4 / rotations,
-                  image = i * data.count() / count;
+    const int64_t transform = i % transforms;
+    const int64_t quarters = transform / 2 * 4 / rotations;  // clockwise quarter turns
+    const bool blurs = transform % 2 != 0;
+    const int64_t image = i * data.count() / count;
     const uint8_t* from = data.images() + image * size;
     uint8_t* to = pixels->data() + i * size;
     for (int64_t c = 0; c < data.channels(); ++c, from += plane, to += plane)
       for (int64_t row = 0; row < height; ++row)
         for (int64_t column = 0; column < width; ++column)
           to[rotated_index(row, column, height, width, quarters)] =
-              transform % 2 ? blurred(from, row, column, height, width) : from[row * width + column];
+              blurs ? blurred(from, row, column, height, width) : from[row * width + column];
     labels.push_back(static_cast<int32_t>(transform * classes + (classes > 1 ? data.labels()[image] : 0)));
   }
   return Dataset({.name = data.name(),
@@ -439,7 +455,7 @@ FeatureExtractor train_extractor(std::shared_ptr<Device> device, const DataSourc
     return options.learning_rate * decay;
   };
   const auto report = [&](int64_t step, double loss) {
-    if (on_progress) on_progress({step, steps, loss});
+    if (on_progress) on_progress({.step = step, .steps = steps, .loss = loss});
   };
   train_classifier(model, train,
                    {.name = "the feature extractor on " + train.name(),
@@ -449,8 +465,10 @@ FeatureExtractor train_extractor(std::shared_ptr<Device> device, const DataSourc
                     .learning_rate = cosine_decay,
                     .report = report});
 
+  // Measure the accuracy on the test split, or on the training data if there is no usable test split.
   const bool tested = data.test && (unlabeled || data.test->classes() > 0);
-  const Dataset test_set = !tested ? train : unlabeled ? make_pretext_dataset(*data.test) : *data.test;
+  const Dataset& test_images = tested ? *data.test : train;
+  const Dataset test_set = tested && unlabeled ? make_pretext_dataset(test_images) : test_images;
   card.tested = test_set.count();
   card.tested_on = tested ? "test" : "train";
   if (!unlabeled) card.classes = classes;  // keep only the logits of untransformed images

@@ -16,14 +16,15 @@
 
 namespace agon {
 
-/// Names the pretrained model that scores images by default. Nothing is trained on it.
+/// Names the pretrained model that scores images by default. No generator is trained against it, which would inflate
+/// the scores.
 inline constexpr const char* kDinov2 = "facebook/dinov2-small";
-/// Names the pretrained model that `auto` puts into the discriminators of color images.
+/// Names the pretrained model whose features the automatic settings give to additional discriminators.
 inline constexpr const char* kDefaultBackbone = "timm/mobilenetv3_small_100.lamb_in1k";
 
 /// Configures the training of a feature extractor: Adam with cosine decay to 0, reshuffling every epoch.
 struct ExtractorOptions {
-  int64_t epochs = 0;           ///< 0: about 3,000 steps, within 4 to 40 epochs; 400 steps without labels
+  int64_t epochs = 0;           ///< 0 selects about 3,000 steps (4 to 40 epochs), or 400 steps without labels
   int64_t batch = 100;          ///< images per step
   double learning_rate = 1e-3;  ///< initial value
   uint64_t seed = 1;            ///< for the initial weights, data order and dropout
@@ -34,7 +35,7 @@ struct ExtractorProgress {
   int64_t step = 0;    ///< steps done
   int64_t steps = 0;   ///< steps in total
   double loss = 0;     ///< mean cross-entropy since the last report
-  bool trains = true;  ///< false: the steps are images whose features are computed
+  bool trains = true;  ///< false while features are extracted; `step` and `steps` then count images
 };
 /// Receives a progress report every 50 steps and after the last.
 using ExtractorCallback = std::function<void(const ExtractorProgress&)>;
@@ -103,17 +104,19 @@ class FeatureExtractor {
   Output extract(std::span<const uint8_t> images, int64_t count);
   /// Runs the network on the images of `data` at `indices`.
   Output extract(const Dataset& data, std::span<const int32_t> indices);
-  /// Works like extract() for real images, whose features in a pretrained network are computed only once: they are kept
-  /// in the cache (see cached_extractor()), which only the user can read.
+  /// Works like extract(), but caches the result on disk if the network is pretrained. Use it for real images, which
+  /// many runs share. Only the current user can read the cache; see cached_extractor() for its location.
   Output extract_cached(const Dataset& data, std::span<const int32_t> indices);
-  /// Reports the progress of each later extract() by a published network, in images.
+  /// Sets a callback that receives the number of images done during extract(). Only the slow networks call it:
+  /// Inception-v3 and pretrained models.
   void watch(ExtractorCallback on_progress) { on_progress_ = std::move(on_progress); }
   /// Returns the top-1 accuracy on `data`. Throws Error(kUsage) if it has no labels.
   double accuracy(const Dataset& data);
 
  private:
   FeatureExtractor(std::shared_ptr<Device> device, ExtractorCard card, const std::shared_ptr<const Network>& network);
-  /// Runs the network on `count` images, of which image(i) returns one, valid until the next call.
+  /// Runs the network on `count` images. image(i) returns the pixels of image i, which must stay valid until its next
+  /// call.
   Output run(int64_t count, const std::function<const uint8_t*(int64_t)>& image);
 
   ExtractorCallback on_progress_;
@@ -138,9 +141,10 @@ std::vector<uint8_t> images_of(const Dataset& data, std::span<const int32_t> ind
 /// index of the transform or, if `classes` > 1, transform * classes + class.
 Dataset make_pretext_dataset(const Dataset& data, int64_t classes = 1);
 
-/// Trains a CNN on data.train and measures its accuracy on data.test. It learns the class labels or, without labels,
-/// the pretext task. Two to four classes yield too few features, so it then learns both and keeps only the logits of
-/// untransformed images. Throws Error(kUsage) for point data, and Error(kRun) if the loss diverges.
+/// Trains a CNN on data.train and measures its accuracy on data.test. The CNN learns to predict the class labels.
+/// Without labels, it learns the self-supervised task of make_pretext_dataset(). With two to four classes, the labels
+/// alone would teach it too few features, so it learns both tasks and then keeps only the logits for untransformed
+/// images. Throws Error(kUsage) for point data, and Error(kRun) if the loss diverges.
 FeatureExtractor train_extractor(std::shared_ptr<Device> device, const DataSource& data,
                                  const ExtractorOptions& options = {}, const ExtractorCallback& on_progress = {});
 

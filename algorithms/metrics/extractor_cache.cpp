@@ -23,8 +23,8 @@ namespace fs = std::filesystem;
 constexpr int kExtractorVersion = 3;
 constexpr uint64_t kMnistChecksum = 0xa6b47a3a8f955dc5;  // covers the training set's values, not its shape
 
-/// Returns this user's folder in `cache`, which may be shared, and creates it if necessary. Returns "" if it cannot be
-/// written, or if anybody else has access to it.
+/// Returns the current user's private subfolder of `cache`, which several users may share. Creates the subfolder if
+/// necessary. Returns "" if it is not writable, or if anybody else has access to it.
 std::string private_folder(const std::string& cache) {
   if (cache.empty()) return "";
   std::error_code ignored;
@@ -33,15 +33,16 @@ std::string private_folder(const std::string& cache) {
   mkdir(folder.c_str(), S_IRWXU);
   struct stat status;
   if (lstat(folder.c_str(), &status) != 0) return "";
-  if (S_ISDIR(status.st_mode) && status.st_uid == geteuid() && (status.st_mode & (S_IRWXG | S_IRWXO)) == 0)
-    return access(folder.c_str(), W_OK | X_OK) == 0 ? folder : "";
+  const bool is_own_folder = S_ISDIR(status.st_mode) && status.st_uid == geteuid();
+  const bool others_have_access = (status.st_mode & (S_IRWXG | S_IRWXO)) != 0;
+  if (is_own_folder && !others_have_access) return access(folder.c_str(), W_OK | X_OK) == 0 ? folder : "";
   log_warning(
       "warning: {} is not used as a cache, because it is not a folder of this user alone; remove it, or set AGON_CACHE",
       folder);
   return "";
 }
 
-/// Returns true if `path` is a file of this user.
+/// Returns true if `path` is a regular file that the current user owns.
 bool is_own_file(const std::string& path) {
   struct stat status;
   return lstat(path.c_str(), &status) == 0 && S_ISREG(status.st_mode) && status.st_uid == geteuid();
@@ -53,6 +54,7 @@ FeatureExtractor::Output FeatureExtractor::extract_cached(const Dataset& data, s
   const std::string folder =
       card_.pretrained && !indices.empty() && data.images() ? private_folder(cache_folder()) : "";
   if (folder.empty()) return extract(data, indices);
+  // Name the cache file by a hash of all that affects the features: the network, the kind of device and the images.
   const std::string key =
       fmt::format("{} {} {} {}x{}x{}", kExtractorVersion, hash(), device_->name().substr(0, device_->name().find(':')),
                   data.height(), data.width(), data.channels());

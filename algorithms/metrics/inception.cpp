@@ -18,7 +18,7 @@ using Json = nlohmann::json;
 constexpr int64_t kSide = 299, kClasses = 1008;
 constexpr double kEpsilon = 1e-3;  // BatchNorm epsilon
 
-/// Builds the layer list, and lists pytorch-fid's names of the convolutions in the same order.
+/// Builds the layer list of Inception-v3. `names` holds each convolution's name in pytorch-fid, in the same order.
 struct Inception {
   std::vector<std::string> names;
   std::string block;  // name prefix of the current block
@@ -62,6 +62,7 @@ struct Inception {
 
 // Arguments in braces are evaluated from left to right, so that names and layers have the same order.
 
+/// Appends torchvision's InceptionA block, whose pooling branch has `pooled` channels.
 void Inception::block_a(const std::string& name, int64_t pooled) {
   block = name + ".";
   add(concatenate(
@@ -70,6 +71,7 @@ void Inception::block_a(const std::string& name, int64_t pooled) {
        sequential({pool("avg_pool2d", 1), conv("branch_pool", pooled)})}));
 }
 
+/// Appends torchvision's InceptionB block, which halves the resolution.
 void Inception::block_b(const std::string& name) {
   block = name + ".";
   add(concatenate(
@@ -78,6 +80,7 @@ void Inception::block_b(const std::string& name) {
        pool("max_pool2d", 2)}));
 }
 
+/// Appends torchvision's InceptionC block, whose factorized 7x7 convolutions have `filters` channels.
 void Inception::block_c(const std::string& name, int64_t filters) {
   block = name + ".";
   add(concatenate(
@@ -89,6 +92,7 @@ void Inception::block_c(const std::string& name, int64_t filters) {
        sequential({pool("avg_pool2d", 1), conv("branch_pool", 192)})}));
 }
 
+/// Appends torchvision's InceptionD block, which halves the resolution.
 void Inception::block_d(const std::string& name) {
   block = name + ".";
   add(concatenate({sequential({conv("branch3x3_1", 192), conv("branch3x3_2", 320, 3, 3, 2)}),
@@ -97,6 +101,7 @@ void Inception::block_d(const std::string& name) {
                    pool("max_pool2d", 2)}));
 }
 
+/// Appends torchvision's InceptionE block, with the pooling layer `pool_kind`.
 void Inception::block_e(const std::string& name, const char* pool_kind) {
   block = name + ".";
   add(concatenate({conv("branch1x1", 320),
@@ -166,8 +171,9 @@ void convert_inception(const std::string& weights, const std::string& destinatio
                            .source = "ImageNet (Inception-v3)",
                            .inception = true};
   const auto network = extractor_network(card);
-  const std::vector<float> none(network->parameters());
-  std::vector<TorchArray> arrays = to_torch(*network, none, {});  // weight, bias, weight, ...
+  // Export zero weights to get arrays with the right names and shapes, and then fill those from the file.
+  const std::vector<float> zeros(network->parameters());
+  std::vector<TorchArray> arrays = to_torch(*network, zeros, {});  // weight, bias, weight, ...
   try {
     for (size_t i = 0; i < inception.names.size(); ++i)
       fold(file, inception.names[i], arrays[2 * i], arrays[2 * i + 1]);

@@ -16,7 +16,8 @@ namespace {
 using Matrix = Eigen::MatrixXd;  // one column per sample
 using linalg::matmul_tn;
 
-/// Validates `values` [count, width] and converts them to a matrix of doubles.
+/// Validates `values` [count, width] and converts them to a matrix of doubles with one column for each sample. There
+/// must be at least `min` samples. `what` names the values in error messages.
 Matrix matrix(std::span<const float> values, int64_t count, int64_t width, int64_t min, std::string_view what) {
   if (count < min || width < 1)
     fail(ErrorCode::kUsage, "expected at least {} samples of {}, got {} of width {}", min, what, count, width);
@@ -29,23 +30,23 @@ Matrix matrix(std::span<const float> values, int64_t count, int64_t width, int64
   return Eigen::Map<const Eigen::MatrixXf>(values.data(), width, count).cast<double>();
 }
 
-/// Returns the square roots of `eigenvalues`. Zeroes those at the level of rounding error, which the root would
-/// amplify.
+/// Returns the square roots of `eigenvalues`. Treats eigenvalues as small as the rounding error as 0, because the
+/// square root would amplify that error.
 Eigen::VectorXd root_of_spectrum(const Eigen::VectorXd& eigenvalues) {
   const double noise = std::numeric_limits<double>::epsilon() * static_cast<double>(eigenvalues.size()) *
                        eigenvalues.cwiseAbs().maxCoeff();
   return eigenvalues.unaryExpr([noise](double value) { return value > noise ? std::sqrt(value) : 0.0; });
 }
 
-/// Computes pairwise squared distances between `a` and `b` with a GEMM. Its rounding error is below `slack`; use
-/// exact() where that matters.
+/// Computes pairwise squared distances between `a` and `b` with a GEMM. That is fast, but has a rounding error of up to
+/// `slack`. Use exact() where that error matters.
 struct Distances {
   const Matrix &a, &b;
   const Eigen::VectorXd a_squares = a.colwise().squaredNorm(), b_squares = b.colwise().squaredNorm();
   const double slack = 1e-11 * (a_squares.maxCoeff() + b_squares.maxCoeff());
 
   double exact(int64_t i, int64_t j) const { return (a.col(i) - b.col(j)).squaredNorm(); }
-  /// Calls visit(i, distances) for each i.
+  /// Calls visit(i, distances) for each column i of `a`, with its squared distances to all columns of `b`.
   template <class Visit>
   void for_each(Visit visit) const {
     constexpr int64_t kBlock = 256;
@@ -70,12 +71,13 @@ std::vector<double> radii(const Matrix& points, int64_t k) {
     std::nth_element(values.begin(), values.begin() + k, values.end());
     return values[k];
   };
-  distances.for_each([&](int64_t i, const auto& all) {
-    nearest.assign(all.begin(), all.end());
+  distances.for_each([&](int64_t i, const auto& approximate) {
+    // Select candidates by their approximate distances, and then rank only those by their exact distances.
+    nearest.assign(approximate.begin(), approximate.end());
     const double max = kth(nearest) + 2 * distances.slack;
     nearest.clear();
     for (int64_t j = 0; j < points.cols(); ++j)
-      if (all[j] <= max) nearest.push_back(distances.exact(i, j));
+      if (approximate[j] <= max) nearest.push_back(distances.exact(i, j));
     result[i] = kth(nearest);
   });
   return result;
@@ -138,12 +140,15 @@ FeatureStatistics feature_statistics(std::span<const float> features, int64_t co
   const Eigen::VectorXd mean = x.rowwise().mean();
   x.colwise() -= mean;
   x /= std::sqrt(static_cast<double>(count - 1));
-  if (count > width) {  // a Cholesky factor is 10x faster than a matrix square root
+  // Now x x^T is the covariance. With more samples than features, replace x by a smaller, square factor. A Cholesky
+  // factor is 10x faster to compute than a matrix square root.
+  if (count > width) {
     x.transposeInPlace();
     const auto [factor, diagonal] = linalg::ldl(matmul_tn(x, x));
     x = factor * root_of_spectrum(diagonal).asDiagonal();
   }
-  return {count, width, {mean.begin(), mean.end()}, {x.data(), x.data() + x.size()}};
+  return {
+      .count = count, .width = width, .mean = {mean.begin(), mean.end()}, .factor = {x.data(), x.data() + x.size()}};
 }
 
 std::vector<double> covariance_of(const FeatureStatistics& s) {
@@ -203,10 +208,10 @@ double total_variation(std::span<const int64_t> counts, std::span<const int64_t>
 
 double total_variation_stderr(std::span<const int64_t> counts, std::span<const int64_t> reference) {
   const double n = total(counts), m = total(reference);
-  double mean = 0, square = 0;  // moments of the derivative with respect to a reference sample, +-1/2
+  double mean = 0, square = 0;  // first two moments of one reference sample's influence on the distance, +-1/2
   for (size_t c = 0; c < counts.size(); ++c) {
-    const double frequency = static_cast<double>(reference[c]) / m,
-                 excess = frequency - static_cast<double>(counts[c]) / n;
+    const double frequency = static_cast<double>(reference[c]) / m;
+    const double excess = frequency - static_cast<double>(counts[c]) / n;
     const double derivative = excess == 0 ? 0 : std::copysign(0.5, excess);
     mean += frequency * derivative;
     square += frequency * derivative * derivative;
@@ -227,28 +232,36 @@ PrecisionRecall precision_recall(std::span<const float> real, int64_t count_real
   const Matrix x = matrix(real, count_real, width, k + 1, "features");
   const Matrix y = matrix(generated, count_generated, width, k + 1, "features");
   const std::vector<double> real_radii = radii(x, k), generated_radii = radii(y, k);
-  int64_t recalled = 0, covered = 0, balls = 0;
-  std::vector<bool> inside(count_generated);
+  // Each sample has a ball that reaches to its k-th nearest neighbor in its own set.
+  int64_t recalled = 0;                       // real samples inside a generated ball
+  int64_t covered = 0;                        // real balls that contain a generated sample
+  int64_t balls = 0;                          // pairs of a real ball and a generated sample inside it
+  std::vector<bool> inside(count_generated);  // whether each generated sample is inside a real ball
   const Distances distances{x, y};
-  distances.for_each([&](int64_t i, const auto& all) {
+  distances.for_each([&](int64_t i, const auto& approximate) {
+    // Computes the exact distance only if the approximate one is too close to `radius` to decide.
     const auto within = [&](int64_t j, double radius) {
-      return all[j] <= radius + distances.slack &&
-             (all[j] < radius - distances.slack || distances.exact(i, j) <= radius);
+      return approximate[j] <= radius + distances.slack &&
+             (approximate[j] < radius - distances.slack || distances.exact(i, j) <= radius);
     };
-    bool held = false, reached = false;
+    bool is_covered = false;
+    bool is_recalled = false;
     for (int64_t j = 0; j < count_generated; ++j) {
-      reached = reached || within(j, generated_radii[j]);
+      is_recalled = is_recalled || within(j, generated_radii[j]);
       if (!within(j, real_radii[i])) continue;
-      held = inside[j] = true;
+      inside[j] = true;
+      is_covered = true;
       ++balls;
     }
-    covered += held;
-    recalled += reached;
+    covered += is_covered;
+    recalled += is_recalled;
   });
   const auto precise = std::count(inside.begin(), inside.end(), true);
   const auto n = static_cast<double>(count_real), m = static_cast<double>(count_generated);
-  return {static_cast<double>(precise) / m, static_cast<double>(recalled) / n,
-          static_cast<double>(balls) / (static_cast<double>(k) * m), static_cast<double>(covered) / n};
+  return {.precision = static_cast<double>(precise) / m,
+          .recall = static_cast<double>(recalled) / n,
+          .density = static_cast<double>(balls) / (static_cast<double>(k) * m),
+          .coverage = static_cast<double>(covered) / n};
 }
 
 ModeCoverage mode_coverage(std::span<const float> points, int64_t count, std::span<const float> centers, int64_t modes,
@@ -260,12 +273,13 @@ ModeCoverage mode_coverage(std::span<const float> points, int64_t count, std::sp
   for (int64_t i = 0; i < count; ++i) {
     Eigen::Index nearest = 0;
     const double distance = (c.colwise() - x.col(i)).colwise().squaredNorm().minCoeff(&nearest);
-    if (distance > 9 * spread * spread) continue;
+    if (distance > 9 * spread * spread) continue;  // farther than 3 standard deviations (distance is squared)
     covered[nearest] = true;
     ++good;
   }
-  return {std::count(covered.begin(), covered.end(), true), modes,
-          static_cast<double>(good) / static_cast<double>(count)};
+  return {.covered = std::count(covered.begin(), covered.end(), true),
+          .modes = modes,
+          .high_quality = static_cast<double>(good) / static_cast<double>(count)};
 }
 
 }  // namespace agon

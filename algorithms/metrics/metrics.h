@@ -9,7 +9,8 @@
 
 namespace agon {
 
-/// Returns the mean of at least one value. Exact if all values are equal, so that their stddev_of() is 0.
+/// Returns the mean of `values`, which must not be empty. If all values are equal, the mean has no rounding error, so
+/// that stddev_of() returns exactly 0.
 double mean_of(const std::vector<double>& values);
 /// Returns the sample standard deviation (divisor n - 1), or 0 for a single value.
 double stddev_of(const std::vector<double>& values);
@@ -30,7 +31,8 @@ struct FeatureStatistics {
 FeatureStatistics feature_statistics(std::span<const float> features, int64_t count, int64_t width);
 /// Returns the covariance [width, width] of `statistics`.
 std::vector<double> covariance_of(const FeatureStatistics& statistics);
-/// Returns the statistics with this `mean` [width] and symmetric `covariance` [width, width]. Their count is `width`.
+/// Returns the statistics with this `mean` [width] and symmetric `covariance` [width, width]. The number of samples is
+/// unknown, so `count` is set to `width`.
 FeatureStatistics statistics_from_moments(std::vector<double> mean, std::span<const double> covariance);
 
 /// Computes the Frechet distance between two Gaussians, as in FID (Heusel et al. 2017, equation 6):

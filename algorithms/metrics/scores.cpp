@@ -49,7 +49,7 @@ std::optional<std::pair<double, double>> Scores::selection_metric() const {
 }
 
 void Scores::estimate_standard_errors(const std::vector<Scores>& leave_one_out, double fraction) {
-  const auto compare = [&](const std::string& name, const auto& value_of) {
+  const auto estimate = [&](const std::string& name, const auto& value_of) {
     std::vector<double> values;
     for (const Scores& rest : leave_one_out)
       if (const std::optional<double> value = value_of(rest)) values.push_back(*value);
@@ -59,8 +59,8 @@ void Scores::estimate_standard_errors(const std::vector<Scores>& leave_one_out, 
     standard_error[name] = stddev_of(values) * (k - 1) / std::sqrt(k) * std::sqrt(fraction);
   };
   for (const ScoreField& field : kScoreFields)
-    compare(field.name_in(*this), [&](const Scores& s) { return field.of(s); });
-  compare("modes", modes_of);
+    estimate(field.name_in(*this), [&](const Scores& s) { return field.of(s); });
+  estimate("modes", modes_of);
 }
 
 void Scores::mark_unreliable(const std::vector<std::string>& keys) {
@@ -89,9 +89,10 @@ std::vector<std::string> find_unreliable(const Scores& real, const Scores& damag
       const auto found = s.standard_error.find(name);
       return found == s.standard_error.end() ? 0 : found->second;
     };
-    if (std::any_of(bad.begin(), bad.end(), [&](const Scores& others) { return !(lead(others) > 0); }) ||
-        lead(damaged) < -2 * std::hypot(error(real), error(damaged)))
-      names.push_back(name);
+    const bool accepts_bad_images =
+        std::any_of(bad.begin(), bad.end(), [&](const Scores& others) { return !(lead(others) > 0); });
+    const bool prefers_damaged_images = lead(damaged) < -2 * std::hypot(error(real), error(damaged));
+    if (accepts_bad_images || prefers_damaged_images) names.push_back(name);
   }
   return names;
 }
@@ -99,14 +100,15 @@ std::vector<std::string> find_unreliable(const Scores& real, const Scores& damag
 Scores mean_scores(const std::vector<Scores>& each) {
   if (each.empty()) fail(ErrorCode::kUsage, "expected at least one set of scores to average, got none");
   Scores result = each.front();
-  const auto all = [&](std::optional<double> Scores::*value) {
+  // Collects one score from all generators that have it.
+  const auto values_of = [&](std::optional<double> Scores::*value) {
     std::vector<double> values;
     for (const Scores& s : each)
       if (s.*value) values.push_back(*(s.*value));
     return values;
   };
   const auto average = [&](std::optional<double> Scores::*value) {
-    if (const std::vector<double> values = all(value); !values.empty()) result.*value = mean_of(values);
+    if (const std::vector<double> values = values_of(value); !values.empty()) result.*value = mean_of(values);
   };
   average(&Scores::fd_train);
   for (const ScoreField& field : kScoreFields) average(field.value);
@@ -128,11 +130,11 @@ Scores mean_scores(const std::vector<Scores>& each) {
   }
   result.generators = static_cast<int64_t>(each.size());
   if (each.size() == 1) return result;
-  if (const auto values = all(&Scores::score); !values.empty()) {
+  if (const auto values = values_of(&Scores::score); !values.empty()) {
     result.score_deviation = stddev_of(values);
     result.score_best = *std::max_element(values.begin(), values.end());
   }
-  if (const auto values = all(&Scores::fd); !values.empty()) {
+  if (const auto values = values_of(&Scores::fd); !values.empty()) {
     result.fd_deviation = stddev_of(values);
     result.fd_best = *std::min_element(values.begin(), values.end());
   }
@@ -147,8 +149,16 @@ Scores ranked_scores(const std::vector<Scores>& each, std::span<const GeneratorM
                    [&](size_t a, size_t b) { return each[a].selection_metric() > each[b].selection_metric(); });
   for (const size_t i : order) {
     const Scores& s = each[i];
-    result.ranking.push_back({mixtures[i].holder, s.fd, s.fd_train, s.score, s.fd_logits, s.tvd, s.high_quality,
-                              s.modes, s.selection_metric(), s.standard_error});
+    result.ranking.push_back({.holder = mixtures[i].holder,
+                              .fd = s.fd,
+                              .fd_train = s.fd_train,
+                              .score = s.score,
+                              .fd_logits = s.fd_logits,
+                              .tvd = s.tvd,
+                              .high_quality = s.high_quality,
+                              .modes = s.modes,
+                              .selection_metric = s.selection_metric(),
+                              .standard_error = s.standard_error});
   }
   return result;
 }

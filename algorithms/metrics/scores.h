@@ -45,7 +45,7 @@ struct Scores {
   std::optional<int64_t> modes_total;  ///< point data: number of modes
   std::optional<double> high_quality;  ///< point data: fraction within 3 standard deviations of a mode
 
-  std::map<std::string, double> fd_by_class;        ///< by name, for classes with 10 real and 10 generated images
+  std::map<std::string, double> fd_by_class;        ///< by class name; needs 10 real and 10 generated images
   std::map<std::string, double> standard_error;     ///< sampling error by JSON key; "stderr" in JSON
   std::vector<std::string> unreliable;              ///< keys of scores that failed or skipped the sanity check
   std::map<std::string, double> unreliable_values;  ///< values of those scores
@@ -85,8 +85,9 @@ struct Scores {
 
   /// Sets the fields that name the feature extractor.
   void describe(const FeatureExtractor& source);
-  /// Sets the jackknife standard error of each score present in all of `leave_one_out`, the scores obtained by omitting
-  /// each of several equal folds in turn. `fraction` is the fraction of the samples that the folds cover.
+  /// Estimates the standard errors by the jackknife. The samples are split into equal folds, and `leave_one_out` holds
+  /// the scores with each fold left out in turn. A score that is missing from any of them gets no standard error. If
+  /// the folds cover only some of the samples, `fraction` is their share.
   void estimate_standard_errors(const std::vector<Scores>& leave_one_out, double fraction = 1);
   /// Moves the scores named by `keys` to unreliable_values.
   void mark_unreliable(const std::vector<std::string>& keys);

@@ -7,7 +7,8 @@
 
 namespace agon {
 
-/// Returns the probability that a variable with `dof` >= 1 degrees of freedom lies between -t and t >= 0.
+/// Returns P(|T| <= t), where T has Student's t distribution with `dof` degrees of freedom. Requires t >= 0 and dof >=
+/// 1.
 inline double student_within(double t, int64_t dof) {
   const double angle = std::atan(t / std::sqrt(static_cast<double>(dof))), cosine = std::cos(angle);
   const bool odd = dof % 2 == 1;
@@ -19,9 +20,9 @@ inline double student_within(double t, int64_t dof) {
   return odd ? 2 / std::numbers::pi * (angle + std::sin(angle) * sum) : std::sin(angle) * sum;
 }
 
-/// Returns the t for which student_within() is 0.95.
+/// Returns the critical value of a two-sided 95% confidence interval: the t for which student_within() is 0.95.
 inline double student_radius(int64_t dof) {
-  double t = 0;
+  double t = 0;  // found by bisection
   for (double step = 8; step > 1e-9; step /= 2)
     if (student_within(t + step, dof) < 0.95) t += step;
   return t;

@@ -13,9 +13,10 @@ namespace {
 
 using ClassCounts = std::vector<std::vector<int64_t>>;  // [workers][classes]
 
-/// Returns shards that have the same labels at the same positions as the workers' sorted shards.
+/// Returns shards without images that have the same labels at the same positions as the workers' shards, once those
+/// are sorted by class. Sampling from them tells the server which labels a worker will draw.
 Shards shards_of_labels(std::shared_ptr<Device> device, const ClassCounts& counts) {
-  // The table has an entry per image, and a site's counts are only claims.
+  // These shards take memory for every image, and the counts come from untrusted sites.
   constexpr int64_t kMaxImages = 200'000'000;
   const std::vector<int64_t> sizes = sizes_of(counts);
   if (const int64_t images = std::reduce(sizes.begin(), sizes.end()); images > kMaxImages)
@@ -69,11 +70,12 @@ ClassAwareScatter::ClassAwareScatter(TrainContext& context) : context_(context) 
   for (int64_t n = 0; n < gan.workers; ++n) weights_.push_back(gan.sample_counts({n}).front());
   if (!gan.conditional()) return;
   ClassCounts counts = context.shards().class_counts();
-  // A capped count may be false, so the table of labels does not grow with it beyond this.
+  // A site whose count is capped may be lying, so its class counts are scaled down to this total to bound the memory.
   constexpr int64_t kMaxCappedImages = 1'000'000;
   for (size_t n = 0; n < counts.size(); ++n)
     if (const int64_t size = gan.shard_sizes[n]; gan.count_scale(n) < 1 && size > kMaxCappedImages)
       for (int64_t& count : counts[n]) count = (count * kMaxCappedImages + size - 1) / size;
+  // Oversample rare classes, and raise each worker's weight by the factor by which its shard grows.
   const std::vector<int64_t> distinct = sizes_of(counts);
   const std::vector<int64_t> repeats = repeat_factors(counts);
   context.shards().sort_by_class(repeats);
@@ -82,6 +84,7 @@ ClassAwareScatter::ClassAwareScatter(TrainContext& context) : context_(context) 
   const std::vector<int64_t> sizes = sizes_of(counts);
   for (size_t n = 0; n < counts.size(); ++n)
     weights_[n] = weights_[n] * static_cast<double>(sizes[n]) / static_cast<double>(distinct[n]);
+  // Each worker gets one batch, so the generator's labels follow the sum of the workers' class distributions.
   std::vector<double> label_weights(repeats.size());
   for (size_t n = 0; n < counts.size(); ++n)
     for (size_t y = 0; y < repeats.size(); ++y)
@@ -101,8 +104,11 @@ Value ClassAwareScatter::sample_labels(int64_t count) {
   const std::vector<int64_t>& owners = context_.membership().owners();
   std::vector<uint32_t> receivers(owners.size());
   std::ranges::rotate_copy(owners, owners.end() - 1, receivers.begin());  // worker n, from 1, gets batch n mod k
-  if (receivers != receivers_) device_receivers_.set(receivers_ = receivers);
-  // The key of the workers' first real batch of this iteration.
+  if (receivers != receivers_) {
+    receivers_ = receivers;
+    device_receivers_.set(receivers_);
+  }
+  // Overwrite the labels by sampling with the random key of the workers' first real batch of this iteration.
   RandomKey key = context_.rng().server_key(RandomStream::kSamples);
   key.workers = device_receivers_.data();
   const Batch batches{unused_samples_.view(), {labels_of(labels).data, gan.workers, gan.batch, gan.batch}};

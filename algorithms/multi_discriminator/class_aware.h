@@ -39,10 +39,11 @@ class ClassAwareScatter {
   /// Error(kUsage) with robust aggregation.
   explicit ClassAwareScatter(TrainContext& context);
 
-  /// Returns the labels [count] on the server for batches that are scattered with shift 0, one for each model owner.
-  /// Any further ones are uniformly drawn. They are undefined if the generator takes none.
+  /// Returns `count` labels on the server: for each worker that holds a discriminator, those of its next real batch, in
+  /// the order in which a scatter with shift 0 sends them. Further labels are uniformly random. Returns an undefined
+  /// value if the generator takes no labels.
   Value sample_labels(int64_t count);
-  /// Returns the relative weight m_n of each model owner's feedback.
+  /// Returns the relative feedback weight m_n, the oversampled shard size, of each worker that holds a discriminator.
   std::vector<double> feedback_weights() const;
 
  private:

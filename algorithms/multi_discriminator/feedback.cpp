@@ -9,13 +9,13 @@ namespace agon {
 
 ByzantineWorkers::ByzantineWorkers(const Settings& settings, int64_t workers, uint64_t seed)
     : kind_(settings.get<FeedbackOptions>().attack), scale_(settings.get<FeedbackOptions>().attack_scale) {
-  std::vector<int64_t> all(workers);
-  std::iota(all.begin(), all.end(), 0);
+  std::vector<int64_t> shuffled(workers);
+  std::iota(shuffled.begin(), shuffled.end(), 0);
   HostRandom random(seed, RandomStream::kAlgorithm);
-  random.shuffle(all);
+  random.shuffle(shuffled);
   const int64_t count =
       at_most(workers, "algorithm.byzantine_workers", settings.get<FeedbackOptions>().byzantine_workers);
-  byzantine_.assign(all.begin(), all.begin() + count);
+  byzantine_.assign(shuffled.begin(), shuffled.begin() + count);
   std::sort(byzantine_.begin(), byzantine_.end());
 }
 
@@ -36,11 +36,14 @@ Value ByzantineWorkers::attack(World& world, const Value& images) const {
       return std::vector{static_cast<float>(is_byzantine(worker) ? attacker : honest)};
     });
   };
-  // The hook gets F_n / (N b), the worker's share of the gradient of the mean loss.
+  // The hook replaces a worker's gradient by gradient * factor + addend, which changes nothing for an honest worker.
+  // That gradient is F_n / (N b), the worker's share of the gradient of the mean loss.
   const double samples = static_cast<double>(std::ssize(world.membership().owners()) * images.batch());
-  const double constant = kind_ == Attack::kNan                                    ? NAN
-                          : kind_ == Attack::kRandom || kind_ == Attack::kConstant ? scale_
-                                                                                   : 0;
+  double constant = 0;
+  if (kind_ == Attack::kNan)
+    constant = NAN;
+  else if (kind_ == Attack::kRandom || kind_ == Attack::kConstant)
+    constant = scale_;
   const Value factor = by_worker(1, kind_ == Attack::kSignFlip ? -scale_ : 0);
   Value addend = by_worker(0, constant / samples);
   if (kind_ == Attack::kRandom) addend = addend * randn_like(images);
@@ -64,8 +67,9 @@ WeightedFeedback::WeightedFeedback(World& world, Gan& gan)
     : world_(world), gan_(gan), first_worker_(world.shared_device(), gan.workers) {}
 
 Value WeightedFeedback::generator_loss(const Model& D, const Samples& X, const Weigh& weigh, const Term::Loss& loss) {
-  const int64_t N = std::ssize(world_.membership().owners()), b = gan_.batch;
-  // Workers: L steps, and then F_n and the logits.
+  const int64_t N = std::ssize(world_.membership().owners());
+  const int64_t b = gan_.batch;
+  // Workers: train the discriminators for L steps, and compute the feedback F_n and the logits of the batch.
   const Samples fake = world_.scatter(X, {.batches = 1}).front();
   for (int64_t l = 0; l < gan_.local_steps; ++l) D.step(gan_.discriminator_loss(D, gan_.next_batch(), fake));
   const auto shared_keys = [&](RandomStream stream) {
@@ -77,18 +81,22 @@ Value WeightedFeedback::generator_loss(const Model& D, const Samples& X, const W
   const Value mean = gan_.generator_loss(D, {}, fake, {.keys = shared_keys, .loss = loss, .logits = &outputs});
   const Value F_n = grad(static_cast<double>(b) * mean, fake.images).detach();
 
-  // Server: the weighted sum.
-  Value F, logits;
-  std::vector<bool> has_feedback, has_logits;
+  // Server: gather both, and sum the feedback with the weights that `weigh` derives from the logits.
+  Value F;
+  Value logits;
+  std::vector<bool> has_feedback;
+  std::vector<bool> has_logits;
   world_.trace().concurrently([&] {
     F = world_.gather(F_n, &has_feedback);
     logits = world_.gather(outputs.narrow(Dim::kChannels, 0, 1).detach(), &has_logits);
   });
   logits = logits.view(N, {.height = b}).transpose(Dim::kBatch, Dim::kChannels);
   if (world_.screening()) {
-    constexpr float kNoSay = -1e30f;  // for the workers whose messages it has dropped
+    // A worker whose message was dropped as invalid gets hugely negative logits, and thus no weight.
+    constexpr float kDroppedLogit = -1e30f;
     std::vector<float> offsets(N);
-    for (int64_t n = 0; world_.is_server() && n < N; ++n) offsets[n] = has_feedback[n] && has_logits[n] ? 0 : kNoSay;
+    for (int64_t n = 0; world_.is_server() && n < N; ++n)
+      offsets[n] = has_feedback[n] && has_logits[n] ? 0 : kDroppedLogit;
     logits = logits + world_.from_host(1, {.channels = N}, offsets);
   }
   const Value weights = weigh(logits).transpose(Dim::kBatch, Dim::kChannels);

@@ -26,7 +26,7 @@ class ByzantineWorkers {
 
   /// Returns whether `worker` is an attacker.
   bool is_byzantine(int64_t worker) const;
-  /// Returns the owners of discriminators that train them: all but the free riders.
+  /// Returns the workers that hold a discriminator and train it, which excludes the free riders.
   std::vector<int64_t> training_workers(const Membership& membership) const;
   /// Returns the workers' `images` [b, ...], whose gradient the attackers corrupt on its way back.
   Value attack(World& world, const Value& images) const;

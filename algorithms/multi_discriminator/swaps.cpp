@@ -8,7 +8,8 @@
 namespace agon {
 namespace {
 
-/// Returns `count`, or `workers` if that is 0. Throws Error(kUsage) if the settings do not allow so few discriminators.
+/// Returns the number of discriminators: `count`, or `workers` if `count` is 0. Throws Error(kUsage) if it exceeds the
+/// workers, or if it is smaller and other settings do not allow that.
 int64_t checked_count(const Settings& settings, int64_t count, int64_t workers) {
   if (at_most(workers, "algorithm.discriminators", count) == 0 || count == workers) return workers;
   if (settings.get<SwapOptions>().optimizer_state == OptimizerState::kKeep)
@@ -54,6 +55,7 @@ bool Swaps::due(int64_t iterations_per_step) const {
 void Swaps::exchange(const Model& D) {
   World& world = context_.world();
   const int64_t count = std::ssize(world.membership().owners());
+  // With fewer discriminators than workers, they move to a new random subset of the workers.
   if (discriminators_ < context_.gan().workers) {
     context_.state().migrate(D.batched(), sample_owners(count), options_.optimizer_state == OptimizerState::kTransfer);
     if (options_.optimizer_state == OptimizerState::kReset) D.batched().optimizer().reset();

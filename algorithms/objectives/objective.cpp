@@ -43,20 +43,23 @@ size_t output_index(const TermSpec& spec, const Network& discriminator) {
        spec.where, name);
 }
 
-/// Throws Error(kUsage) unless each of the `outputs` holds logits, and something tells the classes apart.
+/// Throws Error(kUsage) unless each of the discriminator's `outputs` holds logits: either one real/fake logit and one
+/// per class, or a single channel. With classes, a single channel suffices only if the discriminator takes the labels
+/// or another output has class logits.
 void check_logits(const Network& discriminator, const std::vector<size_t>& outputs, int64_t classes) {
-  const auto has_heads = [&](size_t output) { return discriminator.output(output) == Shape{1, 1, 1 + classes}; };
-  const bool sees_classes = classes == 0 || discriminator.takes_labels() || std::ranges::any_of(outputs, has_heads);
+  const auto has_class_logits = [&](size_t output) { return discriminator.output(output) == Shape{1, 1, 1 + classes}; };
+  const bool sees_classes =
+      classes == 0 || discriminator.takes_labels() || std::ranges::any_of(outputs, has_class_logits);
   for (const size_t output : outputs) {
     const std::string& where = discriminator.producer(discriminator.outputs()[output])->spec.where;
     if (discriminator.final_activation(output) == Activation::kSigmoid)
       fail(ErrorCode::kUsage, "{}: the losses take logits and apply the sigmoid themselves; remove this layer", where);
-    if (output > 0 && !has_heads(output) && discriminator.output(output).channels > 1)
+    if (output > 0 && !has_class_logits(output) && discriminator.output(output).channels > 1)
       fail(ErrorCode::kUsage,
            "{} outputs {}, which are no logits; name it as the `output` of a term in gan.terms, or remove `output = "
            "true`",
            where, discriminator.output(output).text());
-    if (!has_heads(output) && !(sees_classes && discriminator.output(output).channels == 1))
+    if (!has_class_logits(output) && !(sees_classes && discriminator.output(output).channels == 1))
       fail(ErrorCode::kUsage,
            "the discriminator outputs {}, expected {} (real/fake{}); end its layers with \"linear heads\" after {}, or "
            "for patches with one channel{}",
@@ -86,16 +89,21 @@ std::vector<TermSpec> detail::parse_terms(const nlohmann::json& list, const std:
     fail(ErrorCode::kUsage, "{} has {} terms, expected at most {}", key, list.size(), kMaxTerms);
   std::vector<TermSpec> specs;
   for (nlohmann::json entry : list) {
-    const std::string place = fmt::format("{}[{}]", key, specs.size()), given = json_text(entry);
+    const std::string place = fmt::format("{}[{}]", key, specs.size());
+    const std::string entry_text = json_text(entry);
+    // Convert a string such as "l1 100" to a table.
     if (entry.is_string()) {
       std::istringstream words(entry.get<std::string>());
-      std::string type, weight = "1", rest;
+      std::string type;
+      std::string weight = "1";
+      std::string rest;
       words >> type >> weight >> rest;
       if (rest.empty() && std::isfinite(parse_double(weight)))
         entry = {{"term", type}, {"weight", parse_double(weight)}};
     }
     if (!entry.is_object() || !entry["term"].is_string())
-      fail(ErrorCode::kUsage, "{}: expected \"l1 100\" or {{term = \"l1\", weight = 100}}, found {}", place, given);
+      fail(ErrorCode::kUsage, "{}: expected \"l1 100\" or {{term = \"l1\", weight = 100}}, found {}", place,
+           entry_text);
     TermSpec& spec = specs.emplace_back();
     spec.type = entry["term"];
     spec.where = fmt::format("{} \"{}\"", place, spec.type);
@@ -112,9 +120,11 @@ bool detail::has_penalty(const std::vector<TermSpec>& terms) {
 Objective::Objective(const std::vector<TermSpec>& terms, const std::shared_ptr<const Network>& network,
                      int64_t classes) {
   const Network& discriminator = *network;
-  std::vector<size_t> logits;
-  for (size_t i = 0; i < discriminator.outputs().size(); ++i)
-    logits.push_back(i), shapes_.push_back(discriminator.output(i));
+  std::vector<size_t> logits;  // the outputs for terms that name none: the first, and those that no loss names
+  for (size_t i = 0; i < discriminator.outputs().size(); ++i) {
+    logits.push_back(i);
+    shapes_.push_back(discriminator.output(i));
+  }
   for (const TermSpec& spec : terms) {
     const TermKind& kind = term_kind(spec);
     std::vector<std::string> numbers = kind.numbers;
@@ -122,18 +132,19 @@ Objective::Objective(const std::vector<TermSpec>& terms, const std::shared_ptr<c
     if (kind.role == TermRole::kPenalty) numbers.push_back("every");
     spec.check(numbers, {"output"});
     Entry entry{&kind, kind.make(spec), spec.where, spec.number("weight", 1, 0, 1e9), spec.integer("every", 1)};
-    if (kind.role == TermRole::kPenalty
-            ? !entry.term.penalty
-            : !entry.term.generator_loss || (kind.role == TermRole::kAdversarial && !entry.term.discriminator_loss))
-      fail(ErrorCode::kUsage, "{}: its Term lacks a function that its role calls for", spec.where);
+    const bool lacks_loss =
+        !entry.term.generator_loss || (kind.role == TermRole::kAdversarial && !entry.term.discriminator_loss);
+    const bool lacks_function = kind.role == TermRole::kPenalty ? !entry.term.penalty : lacks_loss;
+    if (lacks_function) fail(ErrorCode::kUsage, "{}: its Term lacks a function that its role calls for", spec.where);
     if (spec.texts.contains("output"))
       entry.outputs = {output_index(spec, discriminator)};
     else if (kind.role == TermRole::kGenerator)
-      entry.outputs = {shapes_.size()};
+      entry.outputs = {shapes_.size()};  // stands for the samples themselves
     if (kind.role != TermRole::kPenalty && !entry.outputs.empty() && entry.outputs.front() > 0)
       std::erase(logits, entry.outputs.front());
     terms_.push_back(std::move(entry));
   }
+  // Assign the default outputs, and give each penalty the part of the discriminator that computes its outputs.
   for (Entry& entry : terms_) {
     if (entry.outputs.empty()) entry.outputs = logits;
     if (entry.kind->role == TermRole::kAdversarial) check_logits(discriminator, entry.outputs, classes);
@@ -150,6 +161,7 @@ Objective Objective::restricted_to(const std::vector<size_t>& outputs) const {
   for (const Entry& entry : terms_) {
     Entry kept = entry;
     kept.outputs.clear();
+    // Renumber the outputs. The index after the last output stands for the samples, and is always kept.
     for (const size_t output : entry.outputs)
       if (const auto found = std::ranges::find(outputs, output); found != outputs.end() || output == shapes_.size())
         kept.outputs.push_back(found - outputs.begin());
@@ -176,11 +188,14 @@ const Objective::Entry* Objective::loss_with_real_samples() const {
 
 ops::GanLoss Objective::pointwise_loss(const std::string& algorithm) const {
   const Entry& first = terms_.at(0);
-  const auto is_head = [](const Entry& entry) { return entry.term.pointwise_loss && entry.outputs.front() > 0; };
-  if (const Entry* other = find([&](const Entry& entry) {
-        return &entry == &first ? !entry.term.pointwise_loss || entry.weight != 1
-                                : entry.kind->role != TermRole::kPenalty && !is_head(entry);
-      }))
+  const auto is_loss_on_extra_output = [](const Entry& entry) {
+    return entry.term.pointwise_loss && entry.outputs.front() > 0;
+  };
+  const auto is_unsupported = [&](const Entry& entry) {
+    if (&entry == &first) return !entry.term.pointwise_loss || entry.weight != 1;
+    return entry.kind->role != TermRole::kPenalty && !is_loss_on_extra_output(entry);
+  };
+  if (const Entry* other = find(is_unsupported))
     fail(ErrorCode::kUsage, "{} needs one loss of each sample's logit, and does not support {}; choose another",
          algorithm, other->where);
   if (first.outputs.size() > 1 || !shapes_.front().flat())

@@ -28,12 +28,13 @@ class Objective {
   struct Entry {
     const TermKind* kind;
     Term term;
-    std::string where;            ///< location for error messages
-    double weight;                ///< multiplies the term
-    int64_t every;                ///< iterations between applications of a penalty, which multiply its weight
-    std::vector<size_t> outputs;  ///< what it reads; the number of the discriminator's outputs stands for the samples
-    std::shared_ptr<const Network>
-        part;  ///< of the discriminator, which computes the `outputs` of a penalty; else null
+    std::string where;  ///< location for error messages
+    double weight;      ///< multiplies the term
+    int64_t every;      ///< a penalty applies every this many iterations, with its weight multiplied by this
+    /// Indices of the discriminator's outputs that the term reads. The index after the last output means the samples.
+    std::vector<size_t> outputs;
+    /// For a penalty, the part of the discriminator that computes `outputs`; otherwise null.
+    std::shared_ptr<const Network> part;
   };
 
   /// Creates an objective without terms, for an algorithm without discriminators.
@@ -54,7 +55,8 @@ class Objective {
   /// Returns the first loss with TermKind::needs_real_samples, or null. Penalties do not count.
   const Entry* loss_with_real_samples() const;
   /// Returns the `kind` and `classes` of gan.loss, for an algorithm that relies on its formula. Throws Error(kUsage),
-  /// naming `algorithm`, unless it is pointwise and reads one logit per sample, and further losses are those of heads.
+  /// naming `algorithm`, unless gan.loss is a function of one logit per sample. Other terms may only be penalties, or
+  /// such losses on further outputs, like those of feature discriminators.
   ops::GanLoss pointwise_loss(const std::string& algorithm) const;
 
   /// Returns the sum of the losses of the discriminator or of the generator, without penalties.

@@ -23,7 +23,7 @@ struct Term {
   Loss discriminator_loss = {};
   Loss generator_loss = {};  ///< Its `real` is empty unless TermKind::needs_real_samples.
   std::function<Value(const Critic& D, const Samples& real, const Samples& fake)> penalty = {};
-  /// Names the loss of each logit that this term equals, if any. Some algorithms rely on its formula.
+  /// Is set if this term applies a built-in loss to each logit separately. Some algorithms rely on that loss's formula.
   std::optional<ops::GanLossKind> pointwise_loss = {};
 };
 
@@ -31,19 +31,19 @@ struct Term {
 struct TermKind {
   /// Says what a term trains, and what it reads unless its argument `output` names an output of the discriminator.
   enum class Role {
-    kAdversarial,  ///< a loss of both networks, on each output that no other loss names; fits gan.loss
+    kAdversarial,  ///< a loss of both networks, on each output that no other loss names; valid as gan.loss
     kGenerator,    ///< a loss of the generator alone, on the samples
-    kPenalty,      ///< a penalty on the discriminator, at the same outputs as kAdversarial; fits discriminator.penalty
+    kPenalty,      ///< a penalty on the discriminator, on the outputs of kAdversarial; valid as discriminator.penalty
   };
 
   std::string name;  ///< as written in gan.terms
   Role role;
-  /// The generator's loss or the penalty reads real samples, or the discriminator's loss relates them to other samples.
-  /// Algorithms that train the generator where there are no data reject such losses.
+  /// True if the generator's loss or the penalty reads real samples, or the discriminator's loss pairs them with
+  /// others. Algorithms that train the generator where there are no data reject such losses.
   bool needs_real_samples = false;
   std::string description;                     ///< what the term does, with its options and their defaults
   std::string torch;                           ///< the PyTorch equivalent
-  std::vector<std::string> numbers = {};       ///< keys of its own options
+  std::vector<std::string> numbers = {};       ///< names of the term's numeric options
   std::function<Term(const Arguments&)> make;  ///< factory
 };
 

@@ -28,9 +28,9 @@ class WeightedStats {
  public:
   void add(const CommStats& part, double times) {
     for (const auto& [key, sides] : part.entries()) {
-      Sides& own = traffic_[key];
-      own.sent.add(sides.sent, times);
-      own.received.add(sides.received, times);
+      Sides& totals = traffic_[key];
+      totals.sent.add(sides.sent, times);
+      totals.received.add(sides.received, times);
     }
     flops_.add_flops(part, times);
   }
@@ -38,13 +38,13 @@ class WeightedStats {
 
   /// Returns the totals by message kind: {"batches": {"bytes", "messages"}, ...}.
   json traffic() const {
-    std::map<MessageKind, Sum> all;
+    std::map<MessageKind, Sum> by_kind;
     for (const auto& [key, entry] : traffic_) {
-      all[key.first].bytes += entry.sent.bytes;
-      all[key.first].messages += entry.sent.messages;
+      by_kind[key.first].bytes += entry.sent.bytes;
+      by_kind[key.first].messages += entry.sent.messages;
     }
     json list = json::object();
-    for (const auto& [kind, sum] : all)
+    for (const auto& [kind, sum] : by_kind)
       if (sum.messages > 0)
         list[name(kind)] = {{"bytes", std::llround(sum.bytes)}, {"messages", std::llround(sum.messages)}};
     return list;
@@ -76,13 +76,13 @@ class WeightedStats {
 
 /// Returns for each message kind the most bytes that any worker sends or receives. A swap may leave workers out.
 json max_worker_bytes_json(const CommStats& comm_stats) {
-  std::map<std::string, int64_t> max;
+  std::map<std::string, int64_t> max_bytes;
   for (const auto& [key, sides] : comm_stats.entries()) {
     if (key.second == kServer) continue;
-    int64_t& now = max[name(key.first)];
-    now = std::max({now, sides.sent.bytes, sides.received.bytes});
+    int64_t& largest = max_bytes[name(key.first)];
+    largest = std::max({largest, sides.sent.bytes, sides.received.bytes});
   }
-  return max;
+  return max_bytes;
 }
 
 /// Runs an algorithm on the counting device, and accumulates its cost.
@@ -98,27 +98,29 @@ class DryRun {
     context.schedule() = schedule;
   }
 
+  /// Simulates the whole run with its scheduled failures and joins, and fills in the public totals.
   void run() {
     for (int64_t worker = 0; worker < context.gan().workers; ++worker)
       if (const auto initial = faults.alive(1); !std::binary_search(initial.begin(), initial.end(), worker))
         algorithm->remove_worker(worker);
-    // Each segment ends at a scheduled failure or join, or before the discriminators' heads start.
+    // The run is split into segments with the same workers and networks. A segment ends at a scheduled failure or join,
+    // or before the feature discriminators start.
     const std::vector<Event>& events = faults.events();
     const auto iteration_of = [&](const Event& event) {
       return faults.scales_with_run() ? first_to_reach(event.iteration) : event.iteration;
     };
-    const int64_t start = first_to_reach(context.gan().backbone_start);
-    size_t next = 0;
+    const int64_t backbone_start = first_to_reach(context.gan().backbone_start);
+    size_t next_event = 0;
     for (int64_t begin = 1; begin <= iterations && world().membership().size() > 0;) {
-      int64_t last = next < events.size() ? std::min(iteration_of(events[next]), iterations) : iterations;
-      if (begin < start) last = std::min(last, start - 1);
+      int64_t last = next_event < events.size() ? std::min(iteration_of(events[next_event]), iterations) : iterations;
+      if (begin < backbone_start) last = std::min(last, backbone_start - 1);
       run_segment(begin, last, kMaxEffort / static_cast<double>(events.size() + 1));
       completed = last;
-      for (; next < events.size() && iteration_of(events[next]) == last; ++next)
-        if (events[next].kind == "joined")
-          algorithm->add_worker(events[next].worker, events[next].source);
+      for (; next_event < events.size() && iteration_of(events[next_event]) == last; ++next_event)
+        if (events[next_event].kind == "joined")
+          algorithm->add_worker(events[next_event].worker, events[next_event].source);
         else
-          algorithm->remove_worker(events[next].worker);
+          algorithm->remove_worker(events[next_event].worker);
       accumulate(1);
       begin = last + 1;
     }
@@ -126,8 +128,8 @@ class DryRun {
     finish();
   }
 
-  /// Runs `count` iterations one by one, without failures, or until they have had `max_operations`. Returns the longest
-  /// period of a periodic action.
+  /// Runs the first `count` iterations without skipping any and without failures. Stops early after `max_operations`
+  /// device operations. Returns the longest period of a periodic action, such as a swap, in iterations.
   int64_t run_first(int64_t count, int64_t max_operations = INT64_MAX) {
     int64_t longest = 0;
     for (int64_t i = 0; i < count && counted().launches < max_operations; ++i) {
@@ -152,10 +154,10 @@ class DryRun {
   Cost cost;                      ///< Total of all device operations.
   double seconds = 0;             ///< Simulated time.
   bool estimated = false;         ///< Whether a segment was extrapolated.
-  int64_t result_parameters = 0;  ///< Of the models that the run saves.
+  int64_t result_parameters = 0;  ///< Parameters of the models that the run saves.
 
  private:
-  // The dry run's own time is budgeted in units of about half a microsecond.
+  // A dry run limits its own running time by counting "effort", in units of about half a microsecond.
   static constexpr double kMaxEffort = 3e6;
   static constexpr double kOperation = 0.3;  ///< Effort of a device operation.
   static constexpr double kMessage = 4;      ///< Effort of a message that the algorithm sends.
@@ -164,7 +166,7 @@ class DryRun {
   World& world() { return context.world(); }
   const Cost& counted() const { return static_cast<const CountingDevice&>(*context.device()).total(); }
 
-  /// Makes the samples and the results of a Program, as a run does at its end.
+  /// Counts the parameters that the run saves. For a Program, calls samples() and results(), as a real run does.
   void finish() {
     auto* const program = dynamic_cast<Program*>(algorithm.get());
     if (!program) {
@@ -176,9 +178,10 @@ class DryRun {
       result_parameters += model.network->parameters();
   }
 
-  /// Returns the first iteration that reaches the `planned` one, or `iterations` + 1 if none does.
+  /// Returns the first iteration whose schedule position is at least `planned`, or `iterations` + 1. Uses bisection.
   int64_t first_to_reach(int64_t planned) const {
-    int64_t low = 1, high = iterations + 1;
+    int64_t low = 1;
+    int64_t high = iterations + 1;
     while (low < high) {
       if (const int64_t middle = (low + high) / 2; schedule.position(middle) < planned)
         low = middle + 1;
@@ -209,18 +212,19 @@ class DryRun {
       const int64_t messages = track_extremes(trace.entries());
       // If this iteration equals the previous one, so do all until the next periodic action.
       int64_t repeats = 1;
-      int64_t timed = 1;
+      int64_t clock_replays = 1;
       if (trace.entries() == previous_ && !every_iteration_) {
         repeats = std::min(trace.next_change() - 1, last) - i + 1;
-        timed += trace.repeat(repeats - 1, alive);
+        clock_replays += trace.repeat(repeats - 1, alive);
       } else if (trace.next_change() > i + 1) {
         previous_ = trace.entries();
       }
       effort += kOperation * static_cast<double>(step.launches) + kMessage * static_cast<double>(messages) +
-                kTimed * static_cast<double>((timed - 1) * messages);
+                kTimed * static_cast<double>((clock_replays - 1) * messages);
       segment_cost += step * static_cast<double>(repeats);
       i += repeats;
     }
+    // Scale the totals up if the loop has stopped before `last`.
     const double times = static_cast<double>(last - begin + 1) / static_cast<double>(i - begin);
     estimated = estimated || times > 1;
     seconds += (times - 1) * (world().trace().clock().seconds() - seconds_before);
@@ -243,14 +247,14 @@ class DryRun {
            "run.iterations is {}, so the run's traffic would overflow a 64-bit byte counter; use fewer iterations",
            iterations);
     bytes /= static_cast<double>(world().membership().size());
-    const auto keep = [&](CommStats& comm_stats, double& record) {
-      record = bytes;
+    const auto record_iteration = [&](CommStats& comm_stats, double& extreme_bytes) {
+      extreme_bytes = bytes;
       comm_stats = {};
       for (const CostTrace::Entry& entry : entries)
         std::visit([&](const auto& event) { comm_stats.record(event); }, entry);
     };
-    if (bytes < min_bytes_) keep(ordinary, min_bytes_);
-    if (bytes > max_bytes_) keep(exchange, max_bytes_);
+    if (bytes < min_bytes_) record_iteration(ordinary, min_bytes_);
+    if (bytes > max_bytes_) record_iteration(exchange, max_bytes_);
     return messages;
   }
 
@@ -281,7 +285,7 @@ int64_t evaluation_bytes(const TrainContext& context, const DataShape& data) {
 }  // namespace
 
 json plan_memory(const Settings& settings, const DataShape& data, const DeviceProperties& device) {
-  Settings trial = first_iterations(settings);  // up to the first lazy penalty, and with the heads
+  Settings trial = first_iterations(settings);  // long enough for a lazy penalty and the feature discriminators
   trial.set_integer("run.iterations", std::clamp<int64_t>(config_of(settings).discriminator.penalty_every, 4, 64));
   DryRun run(trial, data);
   auto& counting = static_cast<CountingDevice&>(*run.context.device());
@@ -298,6 +302,7 @@ json plan_memory(const Settings& settings, const DataShape& data, const DevicePr
   int64_t total = 0;
   memory.erase("total");
   for (const json& bytes : memory) total += bytes.get<int64_t>();
+  // If a GPU has no room for the dataset, its samples are streamed from the host.
   if (const int64_t samples = data.count * data.sample.size() * data.value_bytes;
       device.is_gpu() && total + workspace::headroom(samples) > device.memory) {
     memory["streamed"] = samples;
@@ -310,9 +315,9 @@ json plan_memory(const Settings& settings, const DataShape& data, const DevicePr
 
 std::string memory_warning(const Settings& settings, const json& memory, const DeviceProperties& device, int ranks) {
   const auto bytes = [&](const char* name) { return memory.value(name, 0.0) / ranks; };
-  // The host can map a dataset that does not fit. Each GPU has a workspace of its own.
-  const double needed = bytes("total") + (device.is_gpu() ? (ranks - 1) * bytes("cudnn") : -bytes("data")),
-               available = static_cast<double>(device.is_gpu() ? device.memory : available_memory());
+  // On a CPU, the dataset does not count, because it can be memory-mapped. Each GPU needs its own cuDNN workspace.
+  const double needed = bytes("total") + (device.is_gpu() ? (ranks - 1) * bytes("cudnn") : -bytes("data"));
+  const double available = static_cast<double>(device.is_gpu() ? device.memory : available_memory());
   if (needed <= available) return "";
   std::string advice = "reduce algorithm.batch_size, or the images with --size";
   if (const int64_t workers = config_of(settings).world.workers;
@@ -352,9 +357,12 @@ int64_t dry_run(const Settings& settings, const DataShape& data, int64_t iterati
 
 ProgramTrace trace_program(Settings settings, const DataShape& data) {
   settings.set_text("run.rescheduled", "");  // Sites learn it later.
-  // A plan skips iterations, so it misses what depends on their number in another way than by World::every().
-  constexpr int64_t kOneByOne = 10'000, kMaxOperations = 2'000'000;  // These take a few seconds.
-  DryRun first(settings, data), whole(settings, data);
+  // DryRun::run() skips iterations that look identical, so it misses code that tests the iteration number without
+  // World::every(). The first iterations therefore also run one by one, for at most a few seconds.
+  constexpr int64_t kOneByOne = 10'000;
+  constexpr int64_t kMaxOperations = 2'000'000;
+  DryRun first(settings, data);
+  DryRun whole(settings, data);
   first.run_first(std::min(kOneByOne, first.iterations), kMaxOperations);
   whole.run();
   ProgramTrace trace{first.context.world().loop().outgoing, first.context.world().loop().digest()};
@@ -365,8 +373,10 @@ ProgramTrace trace_program(Settings settings, const DataShape& data) {
 std::map<std::string, int64_t> parameter_counts(const TrainContext& context) {
   std::map<std::string, int64_t> counts;
   for (const auto& network : context.networks()) counts[network->name()] = network->parameters();
-  if (const auto& generator = context.gan().generator.network)
-    counts["generator"] -= counts["embedding"] = generator->table_parameters();
+  if (const auto& generator = context.gan().generator.network) {
+    counts["embedding"] = generator->table_parameters();
+    counts["generator"] -= counts["embedding"];
+  }
   return counts;
 }
 
@@ -389,18 +399,20 @@ Settings first_iterations(Settings settings) {
 FlopEstimate estimate_flops(const Settings& settings, const DataShape& data) {
   Settings trial = first_iterations(settings);
   trial.set_integer("teacher.steps", 0);
-  bool has_first_step = false;  // that makes the first iteration cost more
+  bool fills_cache = false;  // Filling the feature cache costs FLOPs only once.
   const auto flops_of = [&](int64_t iterations) {
     trial.set_integer("run.iterations", iterations);
     DryRun run(trial, data);
-    has_first_step |= run.context.gan().cached_bytes_per_sample() > 0;
+    fills_cache |= run.context.gan().cached_bytes_per_sample() > 0;
     run.run();
     return run.total.flops().flops();
   };
   const int64_t count = iterations_of(trial);
-  const double first = flops_of(count);
-  const double later = has_first_step ? flops_of(2 * count) - first : first;
-  return {.once = first - later + teacher_flops(settings, data), .per_iteration = later / static_cast<double>(count)};
+  // Comparing runs of two lengths separates the one-time cost from the cost per iteration.
+  const double first_flops = flops_of(count);
+  const double later_flops = fills_cache ? flops_of(2 * count) - first_flops : first_flops;
+  return {.once = first_flops - later_flops + teacher_flops(settings, data),
+          .per_iteration = later_flops / static_cast<double>(count)};
 }
 
 json plan(const Settings& settings, const DataShape& data, bool every_iteration) {
@@ -420,8 +432,9 @@ json plan(const Settings& settings, const DataShape& data, bool every_iteration)
     result["frozen"][network->name()] = network->frozen();
     result["flops"].emplace(network->name(), std::llround(count_flops(network).forward));
   }
-  const Cost each = run.cost * (1 / static_cast<double>(run.completed));
-  result["device"] = {{"flops", each.flops}, {"bytes", each.bytes}, {"launches", each.launches}};
+  const Cost per_iteration = run.cost * (1 / static_cast<double>(run.completed));
+  result["device"] = {
+      {"flops", per_iteration.flops}, {"bytes", per_iteration.bytes}, {"launches", per_iteration.launches}};
   if (run.estimated) result["estimated"] = true;
   result["seconds_simulated"] = run.seconds;
   result["memory"] = memory_json(run.context, data);

@@ -26,21 +26,21 @@ struct ProgramTrace {
   std::set<std::string> outgoing;  ///< each kind of tensor that leaves the workers
   std::string digest;              ///< differs between programs that declare, compute or send other things
 };
-/// Returns the ProgramTrace of a dry run of all planned iterations. The first 10,000, or fewer large ones, run one by
-/// one, and the others as in plan(). Throws like check_settings().
+/// Returns the ProgramTrace of a dry run of all planned iterations. Up to 10,000 iterations run one by one, and in the
+/// rest, identical ones are skipped as in plan(). Throws like check_settings().
 ProgramTrace trace_program(Settings settings, const DataShape& data);
 
 /// Returns the parameters of one model of each of TrainContext::networks(), by name. The label embedding of a built-in
 /// generator has an entry of its own, "embedding".
 std::map<std::string, int64_t> parameter_counts(const TrainContext& context);
 
-/// Returns `settings` for a few typical iterations, without scheduled failures or warm-up.
+/// Returns `settings` shortened to a few typical iterations, without scheduled failures or joins, for estimates.
 Settings first_iterations(Settings settings);
 
 /// Holds the FLOPs of all participants together.
 struct FlopEstimate {
-  double once;           ///< at the start of the run
-  double per_iteration;  ///< of a mean iteration
+  double once;           ///< FLOPs that do not depend on the run's length, such as the teacher's
+  double per_iteration;  ///< FLOPs of a mean iteration
 
   /// Returns the FLOPs of a run of `iterations`.
   double total(int64_t iterations) const { return once + per_iteration * static_cast<double>(iterations); }
@@ -80,7 +80,7 @@ nlohmann::json memory_json(const TrainContext& context, const DataShape& data);
 /// Throws like check_settings().
 nlohmann::json plan_memory(const Settings& settings, const DataShape& data, const DeviceProperties& device);
 
-/// Returns which settings to change if the `memory` from plan_memory() exceeds that of the GPU or the host, or else "".
+/// Returns a warning with advice if the `memory` from plan_memory() exceeds that of the GPU or the host, or else "".
 /// Assumes that the `ranks` need equal shares of it.
 std::string memory_warning(const Settings& settings, const nlohmann::json& memory, const DeviceProperties& device,
                            int ranks = 1);

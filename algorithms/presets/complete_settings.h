@@ -1,5 +1,5 @@
-// Chooses what settings leave open. The rules are in algorithms/auto, which a build may lack; these functions then
-// throw Error(kUsage), naming its CMake option, unless nothing is open.
+// Replaces the settings that are "auto" with values. The rules for that are in algorithms/auto. In a build without
+// them, these functions throw Error(kUsage), naming the CMake option, if a setting is "auto".
 #pragma once
 
 #include <optional>
@@ -12,10 +12,12 @@
 
 namespace agon {
 
-/// Rises whenever the rules choose other settings. Sites apply them too, so they need the version of their server.
+/// The version of the rules, to be incremented whenever they choose other settings. Sites apply the rules themselves,
+/// so they must have the same version as their server.
 inline constexpr int64_t kRecipeVersion = 4;
 
-/// Returns whether `settings` leave the choice of `network`, "generator" or "discriminator", to the rules.
+/// Returns whether `network`, "generator" or "discriminator", is still to be chosen: its `net` is "auto", and it has no
+/// `layers`.
 bool is_open(const Settings& settings, const std::string& network);
 /// Returns whether `settings` leave a network or run.iterations to the rules.
 bool needs_auto_config(const Settings& settings);
@@ -24,7 +26,7 @@ bool is_complete(const Settings& settings, const DataShape& data);
 
 /// Returns `settings` with nothing left to choose, for `data` and for run.device on each of `processes`. This is the
 /// last step that changes a run's settings. With data at sites, world.workers becomes their number of workers. Without
-/// a budget, a GPU gets the minutes that two cores need for their default, within the limits of the rules. Collective;
+/// a budget, a GPU trains for as many minutes as two CPU cores need for their default budget, or fewer. Collective;
 /// only rank 0 looks at its device.
 Settings complete_settings(Settings settings, const DataShape& data, Communicator& processes);
 /// Works like complete_settings() for CPUs, but ignores run.minutes, which makes it a pure function.
@@ -36,16 +38,16 @@ Settings convert_minutes(Settings settings, const DataShape& data);
 /// Holds a size to which images should shrink.
 struct SizeChoice {
   std::string size;    ///< for data.size
-  std::string reason;  ///< for the user, with what the full size would take
+  std::string reason;  ///< message for the user, with the budget that the full size would need
 };
 
-/// Returns the largest of 512, 256, 128 and 64 pixels that the budget trains well, or nothing if the images of `data`
-/// can keep their size. It is at least that of generator.init_from. Expects automatic networks and iterations. May time
-/// a few iterations, like convert_minutes().
+/// Returns the largest image size among 512, 256, 128 and 64 pixels for which the budget is sufficient, or nothing if
+/// the images of `data` can keep their size. The size is at least that of generator.init_from. Expects the networks and
+/// run.iterations to be "auto". May time a few iterations, like convert_minutes().
 std::optional<SizeChoice> size_for_budget(const Settings& settings, const DataShape& data);
 
-/// Returns what to do if the data or the budget are too small for a useful result, one message each. Takes complete
-/// settings.
+/// Returns warnings with advice, for example if the data or the budget are too small for a useful result. `settings`
+/// must be the result of complete_settings().
 std::vector<std::string> auto_config_warnings(const Settings& settings, const DataShape& data);
 
 /// Holds the rules behind the functions above.

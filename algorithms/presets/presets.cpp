@@ -121,20 +121,20 @@ struct PresetCatalog {
 
 const PresetCatalog& preset_catalog() {
   static const PresetCatalog catalog = [] {
-    PresetCatalog all;
+    PresetCatalog result;
     for (const PresetFile& file : preset_files()) {
       if (file.path == "presets/parts/algorithms")
-        read_parts(file, all.algorithms);
+        read_parts(file, result.algorithms);
       else if (file.path == "presets/parts/data")
-        read_parts(file, all.data);
+        read_parts(file, result.data);
       else if (file.path == "presets/parts/networks")
-        read_parts(file, all.networks);
+        read_parts(file, result.networks);
       else if (file.path.ends_with("/variants"))
-        read_parts(file, all.variants);
+        read_parts(file, result.variants);
       else if (file.path.starts_with("presets/") && !file.path.starts_with("presets/parts/"))
-        all.files.push_back(read_whole_file(file));
+        result.files.push_back(read_whole_file(file));
     }
-    return all;
+    return result;
   }();
   return catalog;
 }
@@ -158,6 +158,7 @@ struct Composition {
   bool algorithm_fits() const { return !matches_pattern(algorithm->text("not_on"), task()); }
   bool is_valid() const { return network_fits() && algorithm_fits(); }
 
+  /// Merges the settings of the parts. Later ones win: the data, the network, the algorithm, and then each variant.
   Preset to_preset() const {
     json settings = json::object();
     data->apply(settings);
@@ -193,6 +194,7 @@ std::vector<Composition> all_combinations() {
 std::optional<Composition> split_preset_name(const std::string& name) {
   for (const Composition& combination : all_combinations())
     if (name.starts_with(combination.algorithm->name) && combination.name() == name) return combination;
+  // Otherwise, strip one variant from the end, and split the rest recursively.
   for (const NamePart& variant : preset_catalog().variants) {
     if (!name.ends_with("-" + variant.name)) continue;
     const std::string stem = name.substr(0, name.size() - variant.name.size() - 1);
@@ -244,9 +246,10 @@ Preset preset(const std::string& name) {
 }
 
 const std::vector<Preset>& presets() {
-  static const std::vector<Preset> all = [] {
+  static const std::vector<Preset> all_presets = [] {
     std::vector<Composition> compositions = all_combinations();
     std::erase_if(compositions, [](const Composition& parts) { return !parts.is_valid(); });
+    // Each variant extends every composition whose name it matches, including those with earlier variants.
     for (const NamePart& variant : preset_catalog().variants) {
       const std::string pattern = variant.text("of");
       for (size_t i = 0, count = compositions.size(); i < count; ++i) {
@@ -261,7 +264,7 @@ const std::vector<Preset>& presets() {
     std::ranges::sort(list, {}, &Preset::name);
     return list;
   }();
-  return all;
+  return all_presets;
 }
 
 PresetParts preset_parts() {
@@ -279,7 +282,7 @@ PresetParts preset_parts() {
 }
 
 const std::vector<Preset>& sweep_presets() {
-  static const std::vector<Preset> all = [] {
+  static const std::vector<Preset> all_sweeps = [] {
     std::vector<Preset> list;
     for (const PresetFile& file : preset_files())
       if (file.path.starts_with("experiments/") && !file.path.ends_with("/variants"))
@@ -287,7 +290,7 @@ const std::vector<Preset>& sweep_presets() {
     std::ranges::sort(list, {}, &Preset::name);
     return list;
   }();
-  return all;
+  return all_sweeps;
 }
 
 const Preset& sweep_preset(const std::string& name) {

@@ -34,27 +34,29 @@ bool is_for_built_in_gans(const std::string& key) {
   return false;
 }
 
-/// Withdraws the keys whose subject the code of a `program` decides, unless it has declared them itself.
+/// Removes the keys that only the built-in algorithms use, such as gan.loss, unless the `program` declares them itself.
+/// Throws Error(kUsage) if the program sets a default for a key that does not exist.
 void withdraw_keys(Settings& settings, const AlgorithmKind& program) {
   settings.declare({{"run.evaluate_every", "0"}});
   for (const Settings::Option& option : std::vector(settings.options())) {
-    const auto declares_it = [&](const Settings::Option& own) {
-      return own.key == option.key && !own.description.empty();
+    const auto declares_it = [&](const Settings::Option& program_option) {
+      return program_option.key == option.key && !program_option.description.empty();
     };
     if (is_for_built_in_gans(option.key) && std::ranges::none_of(program.options, declares_it))
       settings.withdraw(option.key);
   }
-  for (const Settings::Option& own : program.options)
-    if (const auto known = std::ranges::find(settings.options(), own.key, &Settings::Option::key);
+  for (const Settings::Option& program_option : program.options)
+    if (const auto known = std::ranges::find(settings.options(), program_option.key, &Settings::Option::key);
         known == settings.options().end() || known->description.empty())
       fail(ErrorCode::kUsage,
            "the program gives {} a default, but has no such key; correct its name, or declare it as a member of the "
            "options",
-           own.key);
+           program_option.key);
 }
 
-/// Discards what a file says about the length of a built-in algorithm's run if the `overrides` change it. Minutes
-/// determine FLOPs, which determine iterations. `base` has the settings without the overrides.
+/// Lets a run length in the `overrides` replace the one in the settings file. Minutes determine FLOPs, which determine
+/// iterations, so setting one of the three resets the others. `base` holds the settings without the overrides. Throws
+/// Error(kUsage) if the overrides give minutes together with another length.
 void apply_budget(Settings& settings, const Settings& base, const std::vector<std::string>& overrides) {
   const auto changed = [&](const char* key) { return settings.raw(key) != base.raw(key); };
   const auto overridden = [&](const char* key) {
@@ -116,27 +118,30 @@ Settings resolve_upgraded(const std::string& toml, const std::string& origin, co
                           const std::string& origin_of_overrides) {
   const std::vector<TomlText> texts = with_bases(toml, origin);
   // The set of keys depends on the algorithm, which may come from a plugin, so read these two keys first.
-  Settings naming = common_settings();
+  Settings early_settings = common_settings();
   for (const TomlText& text : texts) {
     const nlohmann::json table = parse_toml(text.text, text.origin);
     for (const auto& [section, key] : {std::pair{"run", "plugins"}, {"algorithm", "name"}})
       if (const auto found = table.find(section); found != table.end() && found->is_object() && found->contains(key))
-        naming.read_toml(fmt::format("{}.{} = {}", section, key, to_toml((*found)[key])), text.origin);
+        early_settings.read_toml(fmt::format("{}.{} = {}", section, key, to_toml((*found)[key])), text.origin);
   }
   for (const std::string& assignment : overrides)
     if (assignment.starts_with("algorithm.name") || assignment.starts_with("run.plugins"))
-      naming.set(assignment, origin_of_overrides);
-  check_plugins(naming, origin);
-  Settings settings = default_settings(algorithm_of(naming));
+      early_settings.set(assignment, origin_of_overrides);
+  check_plugins(early_settings, origin);
+  Settings settings = default_settings(algorithm_of(early_settings));
   for (const TomlText& text : texts) settings.read_toml(text.text, text.origin, /*quiet=*/&text != &texts.back());
   // A file that gives a budget and no iterations spends the budget, whatever the preset that it extends says.
   const nlohmann::json run = parse_toml(toml, origin).value("run", nlohmann::json::object());
-  const bool is_program = algorithm_of(naming).is_program;
+  const bool is_program = algorithm_of(early_settings).is_program;
   if (!is_program && !run.contains("iterations") && (run.value("tflop", 0.0) > 0 || run.value("minutes", 0.0) > 0))
     settings.set("run.iterations=auto");
   const Settings base = settings;
   for (const std::string& assignment : overrides) settings.set(assignment, origin_of_overrides);
-  is_program ? apply_deadline(settings, base) : apply_budget(settings, base, overrides);
+  if (is_program)
+    apply_deadline(settings, base);
+  else
+    apply_budget(settings, base, overrides);
   if (!loaded_plugins().empty()) settings.set("run.plugins=" + to_toml(loaded_plugins()));
   settings.set_missing_right(rights_error(ungranted_rights(settings, overrides), origin));
   return settings;

@@ -27,7 +27,8 @@ std::vector<std::string> keys_of_all_algorithms() {
   return keys;
 }
 
-/// Returns false if `config` has at most the keys that earlier builds wrote into every run, and these ask for nothing.
+/// Returns whether `config` asks for differential privacy, which agon no longer has. Earlier builds wrote a few
+/// privacy.* keys into every run; with an epsilon of 0, these do not count.
 bool asks_for_privacy(const json& config) {
   if (config.value("/algorithm/name"_json_pointer, json()) == "dp-merf") return true;
   json privacy = config.value("privacy", json::object());
@@ -59,7 +60,8 @@ std::string upgrade_config(const std::string& text, const std::string& origin, C
   if (asks_for_privacy(stored)) fail_without_privacy("the run of " + origin);
   json table = stored;
   table.erase("privacy");
-  if (table.contains("/data/accept_layout"_json_pointer))  // Its build had no path patterns.
+  // Only builds without path patterns wrote data.accept_layout, so their runs get empty patterns.
+  if (table.contains("/data/accept_layout"_json_pointer))
     for (const char* key : {"images", "conditions"}) table["data"].emplace(key, "");
   erase_removed_keys(table);
 
@@ -68,6 +70,7 @@ std::string upgrade_config(const std::string& text, const std::string& origin, C
   if (const json name = stored.value("/algorithm/name"_json_pointer, json());
       name.is_string() && !has_plugins && use != ConfigUse::kInspect)
     algorithm_kind(name.get<std::string>());  // Throws for the run of another program.
+  // Remove the keys that this build does not know. A plugin may declare algorithm.* keys, so those stay.
   for (const auto& [section, keys] : stored.items())
     for (const auto& [name, value] : keys.items()) {
       const std::string key = section + "." + name;
@@ -81,7 +84,7 @@ std::string upgrade_config(const std::string& text, const std::string& origin, C
              problem, nearest(key.substr(0, 200), known));
       log_warning("warning: {}; ignoring it", problem);
     }
-  if (table == stored) return text;  // Messages keep their line numbers.
+  if (table == stored) return text;  // Nothing has changed, so error messages keep their line numbers.
   std::string upgraded;
   for (const auto& [section, keys] : table.items()) {
     if (!keys.is_object())

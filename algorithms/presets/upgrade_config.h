@@ -15,9 +15,9 @@ enum class ConfigUse {
   kInspect,  ///< reports and audits of that run, which can do without a key
 };
 
-/// Returns the TOML `text` without the keys that this build does not know, if a run wrote it.
-/// Such a key gives a warning with kInspect, and else Error(kUsage), naming `origin`; a private run always the latter.
-/// Throws RefusedFile for a newer file.
+/// Returns the TOML `text` without the keys that this build does not know, if a run wrote it. Such a key causes a
+/// warning with ConfigUse::kInspect, and otherwise an Error(kUsage) that names `origin`. Always throws Error(kUsage)
+/// for a run with differential privacy, and RefusedFile for a file of a newer format.
 std::string upgrade_config(const std::string& text, const std::string& origin, ConfigUse use);
 
 /// Works like resolve_settings() for a preset or a result of upgrade_config(), which needs no further upgrade.

@@ -5,8 +5,8 @@
 
 namespace agon {
 
-/// Returns complete_settings() for a run that is about to train. Warns if what it chooses does not fit in memory.
-/// Collective.
+/// Returns complete_settings() for a run that is about to train. Warns if the automatically chosen settings need more
+/// memory than the device has. Collective.
 Settings choose_settings(const Settings& open, const DataShape& data, Communicator& processes);
 
 }  // namespace agon

@@ -13,7 +13,8 @@ class Deadline {
   explicit Deadline(double budget) : budget_(budget) {}
 
   /// Adapts `schedule` after `iteration`, and returns the iteration after which to call again.
-  ///   elapsed: seconds of the budget that are spent;  training: those without evaluations, samples and checkpoints
+  ///   elapsed   seconds of the budget that are spent
+  ///   training  the same without the time of evaluations, samples and checkpoints
   int64_t update(RunSchedule& schedule, int64_t iteration, double elapsed, double training);
 
  private:

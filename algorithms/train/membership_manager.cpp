@@ -40,7 +40,11 @@ void MembershipManager::report_incidents() {
   if (!screening) return;
   const int64_t iteration = context_.world().iteration();
   for (const auto& [worker, detail] : screening->take_incidents()) {
-    record({iteration, worker, "dropped", -1, screening->site_of(worker), detail});
+    record({.iteration = iteration,
+            .worker = worker,
+            .kind = "dropped",
+            .site = screening->site_of(worker),
+            .detail = detail});
     log_warning("iteration {}: {} {}; dropped", iteration, screening->site_of(worker), detail);
   }
 }
@@ -56,7 +60,8 @@ void MembershipManager::apply_schedule() {
     const bool is_alive = workers.is_alive(event.worker);
     if (joins && is_alive && world.is_server())
       log_warning("world.join is ignored at iteration {}: worker {} is already alive", world.iteration(), event.worker);
-    if (joins == is_alive || workers.alive().empty() || !is_connected(event.worker)) continue;
+    const bool has_happened = joins ? is_alive : !is_alive;
+    if (has_happened || workers.alive().empty() || !is_connected(event.worker)) continue;
     if (joins)
       algorithm_.add_worker(event.worker, workers.is_alive(event.source) ? event.source : workers.alive().front());
     else
@@ -81,16 +86,20 @@ std::vector<int64_t> MembershipManager::resynchronize(const std::string& advice)
     try {
       processes.reconfigure();
       const RunState state = RunState::broadcast(context_.world(), context_.is_site());
-      std::vector<int64_t> removed, alive;
+      // The failure may have interrupted the ranks before or after they removed a worker, so they must agree on each.
+      std::vector<int64_t> removed;
+      std::vector<int64_t> alive;
       for (int64_t worker = 0; worker < context_.gan().workers; ++worker) {
         const bool is_gone = collectives::any_about(world, worker, !workers.is_alive(worker));
         if (is_gone) removed.push_back(worker);
         if (!is_gone || workers.is_alive(worker)) alive.push_back(worker);
       }
       if (alive != workers.alive()) set_alive(state, alive);  // This site was wrong about another site's worker.
+      // With fewer models than workers, the models roam, and the ranks must also agree on which workers hold them.
       const bool roaming = state.owners().size() < state.alive().size();
       bool owners_differ = roaming != workers.roaming() || (roaming && state.owners() != workers.owners());
-      if (!world.screening()) owners_differ = processes.any(owners_differ);  // A site can only end its own part.
+      // Untrusted sites get no vote here, so that a site can end only its own part of the run.
+      if (!world.screening()) owners_differ = processes.any(owners_differ);
       state.restore();
       if (owners_differ)
         fail(ErrorCode::kRun, "a process failed while models were migrating between workers at iteration {}{}",
@@ -150,10 +159,10 @@ void MembershipManager::rejoin_workers(const std::function<bool(int rank)>& is_b
   const Membership& workers = context_.membership();
   const int64_t iteration = context_.world().iteration();
   const int64_t source = workers.alive().empty() ? -1 : workers.alive().front();  // -1: there are no models to copy
-  int64_t next = schedule_.position(context_.schedule(), iteration) + 1;
+  int64_t next_iteration = schedule_.position(context_.schedule(), iteration) + 1;
   // A site that has just connected does not know run.rescheduled yet.
-  if (schedule_.scales_with_run()) next = context_.world().processes().broadcast(next);
-  for (const int64_t worker : schedule_.alive(next)) {
+  if (schedule_.scales_with_run()) next_iteration = context_.world().processes().broadcast(next_iteration);
+  for (const int64_t worker : schedule_.alive(next_iteration)) {
     if (workers.is_alive(worker) || !is_back(workers.rank_of(worker))) continue;
     algorithm_.add_worker(worker, source);
     record({iteration, worker, "joined", source});

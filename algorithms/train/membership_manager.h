@@ -27,9 +27,9 @@ class AllWorkersFailed : public Error {
 /// collective.
 class MembershipManager {
  public:
-  /// Removes the workers that join later or are not connected, without reporting them. If the run `rolls_back`, the
-  /// latter are left to roll_back(). All later changes go to Observer::on_event(). The references must outlive this
-  /// object.
+  /// Removes the workers that join later or are not connected, without reporting them. If the run `rolls_back`,
+  /// disconnected workers stay until roll_back(). All later changes go to Observer::on_event(). The references must
+  /// outlive this object.
   MembershipManager(const Settings& settings, TrainContext& context, Algorithm& algorithm, const Observers& observers,
                     bool rolls_back);
 
@@ -39,7 +39,8 @@ class MembershipManager {
   /// Applies the failures and joins that are scheduled after the current iteration.
   void apply_schedule();
 
-  /// Logs the screening's latest incidents and records them as events. Not a collective.
+  /// Logs the workers' messages that were dropped as invalid since the last call, and records them as events. Not
+  /// collective.
   void report_incidents();
 
   /// Recovers from a ProcessFailure: removes the failed processes' workers with their shards, and abandons the

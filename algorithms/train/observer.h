@@ -54,7 +54,7 @@ struct Summary {
   std::string transport;      ///< Transport::name(): "local", "mpi", "grpc" or "nccl".
   std::vector<Event> events;  ///< Worker failures and joins, in order.
   std::string collapse;       ///< Why the final generator is unusable; empty if nothing suggests that it is.
-  bool has_degraded = false;  ///< It has collapsed or diverged, so an earlier generator may be better.
+  bool has_degraded = false;  ///< The generator has collapsed or diverged, so an earlier one may be better.
   bool interrupted = false;   ///< Whether the run stopped early and can be resumed.
 
   /// Returns the JSON object that is stored as summary.json.
@@ -71,10 +71,10 @@ Summary summarize(TrainContext& context, const GeneratorWeights& generator);
 
 /// Refers to the models that a run has produced.
 struct TrainedModels {
-  const Generator* generator = nullptr;                ///< Of a built-in algorithm; null for a Program.
+  const Generator* generator = nullptr;                ///< The generator of a built-in algorithm; null for a Program.
   std::vector<Program::TrainedModel> of_program = {};  ///< Program::results().
-  PixelInfo pixels = {};                               ///< Of a Program's data.
-  std::vector<uint8_t> mask_values = {};               ///< Of a Program's data; see Annotations.
+  PixelInfo pixels = {};                               ///< What the pixels of a Program's data mean.
+  std::vector<uint8_t> mask_values = {};               ///< The mask values of a Program's data; see Annotations.
 
   /// Writes each model and the generator's teacher to `folder`, and returns the path of the first. Throws Error(kRun).
   std::string save(const Folder& folder) const;
@@ -110,7 +110,7 @@ class Observer {
   virtual void on_before_checkpoint() {}
   /// Runs after a checkpoint is written, with the result that the run would have if it were interrupted there.
   virtual void on_checkpoint(const Summary& /*summary*/, const TrainedModels& /*models*/) {}
-  /// Runs when a worker fails or joins. On rank 0, it also runs when the screening drops a message.
+  /// Runs when a worker fails or joins. On rank 0, it also runs when a worker's message is dropped as invalid.
   virtual void on_event(const Event& /*event*/) {}
   /// Runs when training has finished or was stopped. Sites receive the models, so it runs there too.
   virtual void on_train_end(const Summary& /*summary*/, const TrainedModels& /*models*/) {}

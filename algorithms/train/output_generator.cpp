@@ -28,6 +28,7 @@ SamplingSpec OutputGenerator::spec() const {
 GeneratorWeights OutputGenerator::fetch(int64_t index) {
   GeneratorWeights weights = algorithm_.generator_weights(index);
   if (!context_.world().is_server()) return weights;
+  // Rebuild the inference model if the label weights or the annotations have changed since it was created.
   if (const GeneratorSpec& now = context_.gan().generator;
       now.label_weights != model_->spec().label_weights || now.annotations != model_->spec().annotations)
     model_.emplace(context_.device(), spec());
@@ -55,23 +56,26 @@ std::vector<MixtureComponent> OutputGenerator::gather(const std::function<void(i
 
 void OutputGenerator::broadcast(std::vector<MixtureComponent>& components) {
   Communicator& processes = context_.world().processes();
-  const int64_t count = processes.broadcast(std::ssize(components)), max = context_.gan().workers;
-  if (count < 1 || count > max)
-    fail(ErrorCode::kData, "expected a mixture of 1 to {} generators from the server, got {}", max, count);
+  const int64_t count = processes.broadcast(std::ssize(components));
+  const int64_t max_count = context_.gan().workers;
+  if (count < 1 || count > max_count)
+    fail(ErrorCode::kData, "expected a mixture of 1 to {} generators from the server, got {}", max_count, count);
   components.resize(count);
 
-  const auto share = [&](const Network& network, GeneratorWeights& model) {
+  const auto broadcast_weights = [&](const Network& network, GeneratorWeights& model) {
     model.weights.resize(network.parameters());
     model.state.resize(network.state());
     processes.broadcast(model.weights.data(), model.weights.size() * sizeof(float));
     processes.broadcast(model.state.data(), model.state.size() * sizeof(float));
   };
   for (auto& [generator, weight] : components) {
-    share(*context_.gan().generator.network, generator);
+    broadcast_weights(*context_.gan().generator.network, generator);
     processes.broadcast(&weight, sizeof(weight));
   }
-  if (const auto& teacher = context_.gan().teacher)
-    share(*teacher->network, received_teacher_ = algorithm_.teacher_weights());
+  if (const auto& teacher = context_.gan().teacher) {
+    received_teacher_ = algorithm_.teacher_weights();
+    broadcast_weights(*teacher->network, received_teacher_);
+  }
   const std::string names = processes.broadcast(json_text(warning_names(inherited_warnings_)));
   inherited_warnings_ = parse_warning_kinds(UntrustedJson::parse(names, "the warnings of the initial generator"));
 }
@@ -93,9 +97,9 @@ std::shared_ptr<Teacher> OutputGenerator::teacher() const {
 }
 
 std::string OutputGenerator::provenance() const {
-  Provenance all = Provenance::of(context_, data_);
-  all.warnings.insert(inherited_warnings_.begin(), inherited_warnings_.end());
-  return json_text(all.to_json());
+  Provenance result = Provenance::of(context_, data_);
+  result.warnings.insert(inherited_warnings_.begin(), inherited_warnings_.end());
+  return json_text(result.to_json());
 }
 
 }  // namespace agon

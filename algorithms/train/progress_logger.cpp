@@ -17,12 +17,14 @@ void ProgressLogger::begin_interval(double seconds_training) {
 
 void ProgressLogger::warn_if_exploded(double loss, int64_t iteration) {
   lowest_loss_ = std::min(loss, lowest_loss_.value_or(loss));
-  // A loss of about 1 is that of guessing, so a return to it from near 0 is no explosion.
-  if (loss > 10 * std::max(1., std::abs(*lowest_loss_)) && !std::exchange(has_warned_, true))
-    log_warning(
-        "warning: the discriminator loss has exploded from {:.3g} to {:.3g} by iteration {}. Training goes on, but may "
-        "give worse samples; try a lower discriminator.learning_rate",
-        *lowest_loss_, loss, iteration);
+  // A discriminator that guesses has a loss of about 1, so a rise from near 0 to that level is not an explosion.
+  const bool has_exploded = loss > 10 * std::max(1., std::abs(*lowest_loss_));
+  if (!has_exploded || has_warned_) return;
+  has_warned_ = true;
+  log_warning(
+      "warning: the discriminator loss has exploded from {:.3g} to {:.3g} by iteration {}. Training goes on, but may "
+      "give worse samples; try a lower discriminator.learning_rate",
+      *lowest_loss_, loss, iteration);
 }
 
 void ProgressLogger::log(double seconds_training, const std::string& last_checkpoint) {
@@ -33,13 +35,15 @@ void ProgressLogger::log(double seconds_training, const std::string& last_checkp
                    .seconds_simulated = context_.trace().clock().seconds(),
                    .metrics = context_.world().take_metrics()};
 
+  const auto describe_metric = [](const std::string& name) -> std::string {
+    if (name == kDiscriminatorLoss) return "discriminator loss";
+    if (name == kGeneratorLoss) return "generator loss";
+    return fmt::format("metric \"{}\"", name);
+  };
   for (const auto& [name, mean] : record.metrics)
     if (!std::isfinite(mean))
       throw Diverged("training diverged: the {} is NaN or infinite at iteration {}; try a lower learning rate{}",
-                     name == kDiscriminatorLoss ? "discriminator loss"
-                     : name == kGeneratorLoss   ? "generator loss"
-                                                : fmt::format("metric \"{}\"", name),
-                     iteration,
+                     describe_metric(name), iteration,
                      last_checkpoint.empty() ? "" : " (the last good checkpoint is " + last_checkpoint + ")");
   if (record.metrics.contains(kDiscriminatorLoss) && !context_.gan().is_program)
     warn_if_exploded(record.metrics.at(kDiscriminatorLoss), iteration);

@@ -27,10 +27,10 @@ Provenance Provenance::of(const TrainContext& context, const DataSource& data) {
   if (data.sites) result.sites = std::ssize(data.sites->metadata());
   result.warnings = data.sites ? data.sites->all().warnings : warning_kinds(data.train.findings());
   if (data.sites) {
-    const DatasetMetadata& all = data.sites->all();
-    const std::vector<int64_t> sizes = sizes_of(all.workers);
+    const DatasetMetadata& metadata = data.sites->all();
+    const std::vector<int64_t> sizes = sizes_of(metadata.workers);
     for (size_t n = 0; n < sizes.size(); ++n)
-      result.data.push_back({sizes[n], all.checksums[n] == 0 ? "" : checksum_text(all.checksums[n])});
+      result.data.push_back({sizes[n], metadata.checksums[n] == 0 ? "" : checksum_text(metadata.checksums[n])});
   } else {
     const std::vector<int64_t>& sizes = context.gan().shard_sizes;
     result.data = {Part::of(data.train)};
@@ -67,8 +67,8 @@ std::optional<Provenance> Provenance::parse(const std::string& text, const std::
       result.warnings = parse_warning_kinds(UntrustedJson::parse(text, "the provenance of " + source).at("warnings"));
     bool valid = json.at("data").is_array();
     for (const nlohmann::json& part : json.at("data")) {
-      const Part& one = result.data.emplace_back(Part{part.value("images", int64_t{0}), part.value("checksum", "")});
-      valid &= one.images >= 0 && one.images <= INT32_MAX;
+      const Part& added = result.data.emplace_back(Part{part.value("images", int64_t{0}), part.value("checksum", "")});
+      valid &= added.images >= 0 && added.images <= INT32_MAX;
     }
     if (valid) return result;
   } catch (const nlohmann::json::exception&) {  // reported below

@@ -34,7 +34,7 @@ struct Provenance {
   bool all_used = true;     ///< every image of `data` was given to a worker
   int64_t workers = 0;
   int64_t sites = 0;      ///< 0 if one dataset was partitioned
-  WarningKinds warnings;  ///< that reading the data gave, at any site; OutputGenerator adds inherited ones
+  WarningKinds warnings;  ///< from reading the data at any site; OutputGenerator adds inherited ones
 
   /// Returns the provenance of the generators of a run. It is the same on every rank.
   static Provenance of(const TrainContext& context, const DataSource& data);

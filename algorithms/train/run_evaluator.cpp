@@ -21,7 +21,8 @@ bool are_comparable(const nlohmann::json& a, const nlohmann::json& b) {
   return true;
 }
 
-/// Returns all sites with their reports. Each process calls `inspect` for those of its own workers. Collective.
+/// Returns a report on the final generator from every site. Each process calls `inspect` on the data of its own sites,
+/// and the reports are then all-gathered as arrays of int32, one per worker. Collective.
 std::vector<DiagnosedSite> inspect_sites(const TrainContext& context, const Sites& data, const auto& inspect) {
   const GanConfig& gan = context.gan();
   const double total = gan.mean_shard_size() * static_cast<double>(gan.workers);
@@ -32,22 +33,24 @@ std::vector<DiagnosedSite> inspect_sites(const TrainContext& context, const Site
   for (const DatasetMetadata& metadata : data.metadata()) {
     DiagnosedSite site{metadata.site, 0, std::vector<int64_t>(data.all().workers.front().size())};
     std::vector<int32_t> indices;
-    int64_t local = 0;
-    for (int64_t n = std::ssize(site_of), end = n + std::ssize(metadata.workers); n < end; ++n) {
+    int64_t local_workers = 0;
+    const int64_t first_worker = std::ssize(site_of);
+    for (int64_t n = first_worker; n < first_worker + std::ssize(metadata.workers); ++n) {
       site_of.push_back(sites.size());
       site.share += gan.sample_counts({n}).front() / total;
       std::ranges::transform(site.class_counts, data.all().workers[n], site.class_counts.begin(), std::plus());
       std::ranges::copy(data.partition().shards[n], std::back_inserter(indices));
-      local += static_cast<bool>(context.membership().replica_of(n));
+      if (context.membership().replica_of(n)) ++local_workers;
     }
-    const auto own =
-        std::bit_cast<Values>(local > 0 ? inspect(data.local_dataset(), indices, site.share) : SiteReport());
-    while (local-- > 0) values.insert(values.end(), own.begin(), own.end());
+    const auto site_values =
+        std::bit_cast<Values>(local_workers > 0 ? inspect(data.local_dataset(), indices, site.share) : SiteReport());
+    for (int64_t i = 0; i < local_workers; ++i) values.insert(values.end(), site_values.begin(), site_values.end());
     sites.push_back(std::move(site));
   }
-  const auto max = static_cast<int32_t>(std::max<int64_t>(100, gan.generator.classes));
+  // A report holds percentages and class numbers. The gather rejects values outside their range.
+  const auto max_value = static_cast<int32_t>(std::max<int64_t>(100, gan.generator.classes));
   values = collectives::all_gather<int32_t>(context.world(), values, Values().size(),
-                                            {"results of the final check", -1, max, -1});
+                                            {"results of the final check", -1, max_value, -1});
   for (auto row = values.begin(); const int64_t worker : context.membership().owners()) {
     Values report;
     for (int32_t& value : report) value = *row++;
@@ -105,18 +108,18 @@ RunEvaluator::Evaluation RunEvaluator::evaluate_generators() {
   const bool is_server = context_.world().is_server();
   const auto iteration = static_cast<uint64_t>(context_.world().iteration());
   Evaluation result;
-  std::vector<Scores> each;
+  std::vector<Scores> per_generator;
   for (int64_t i = 0; i < algorithm_.num_generators(); ++i) {
     GeneratorWeights weights = output_.fetch(i);
     if (!is_server) continue;
     output_.model().set(weights);
-    each.push_back(evaluator().evaluate(output_.model(), context_.gan().seed, iteration));
-    if (each.back().selection_metric() > result.metric) {
-      result.metric = each.back().selection_metric();
+    per_generator.push_back(evaluator().evaluate(output_.model(), context_.gan().seed, iteration));
+    if (per_generator.back().selection_metric() > result.metric) {
+      result.metric = per_generator.back().selection_metric();
       result.winner = {{std::move(weights)}};
     }
   }
-  if (is_server) result.scores = mean_scores(each);
+  if (is_server) result.scores = mean_scores(per_generator);
   return result;
 }
 
@@ -152,15 +155,19 @@ void RunEvaluator::update_best(Evaluation& evaluation) {
 }
 
 Diagnosis RunEvaluator::diagnose_collapse(const std::vector<MixtureComponent>& components) const {
-  constexpr int64_t kMinSteps = 200, kMinStepsForLooks = 1000, kMinHeldOut = 50;
-  constexpr double kMaxRegression = 3;
+  constexpr int64_t kMinSteps = 200;           // Shorter runs are not diagnosed.
+  constexpr int64_t kMinStepsForLooks = 1000;  // for comparing the samples' appearance with that of real images
+  constexpr int64_t kMinHeldOut = 50;          // images, for testing the teacher
+  constexpr double kMaxRegression = 3;         // factor by which the last Frechet distance may exceed the best
   const World& world = context_.world();
   const GanConfig& gan = context_.gan();
   const AlgorithmKind& kind = algorithm_of(settings_);
-  const int64_t steps =
-      world.iteration() * (kind.takes_turns            ? gan.local_steps
-                           : kind.iterates_over_epochs ? epoch_iterations(gan.mean_shard_size(), 1, gan.batch)
-                                                       : 1);
+  int64_t steps_per_iteration = 1;
+  if (kind.takes_turns)
+    steps_per_iteration = gan.local_steps;
+  else if (kind.iterates_over_epochs)
+    steps_per_iteration = epoch_iterations(gan.mean_shard_size(), 1, gan.batch);
+  const int64_t steps = world.iteration() * steps_per_iteration;
   if (steps < kMinSteps || gan.generator.sample.flat()) return {};
   if (!data_.sites && !world.is_server()) return {};
   Generator generator(context_.device(), output_.spec());
@@ -177,25 +184,27 @@ Diagnosis RunEvaluator::diagnose_collapse(const std::vector<MixtureComponent>& c
     sites = inspect_sites(context_, *data_.sites, inspect);
   else
     sites.push_back({"", 1, data_.train.class_counts(), inspect(data_.train, {}, 1)});
-  Diagnosis found = diagnose_generator(sites, gan.generator);
-  const nlohmann::json last = scores_json_->value("fd_train", scores_json_->value("fd", nlohmann::json()));
-  if (found.kind != Diagnosis::kCollapsed && best_ && last.is_number() &&
-      last.get<double>() > kMaxRegression * -best_->metric.first)
-    found = {
+  Diagnosis diagnosis = diagnose_generator(sites, gan.generator);
+  // Training has diverged if the last Frechet distance is far above the best. Best::metric holds the negated distance.
+  const nlohmann::json last_distance = scores_json_->value("fd_train", scores_json_->value("fd", nlohmann::json()));
+  if (diagnosis.kind != Diagnosis::kCollapsed && best_ && last_distance.is_number() &&
+      last_distance.get<double>() > kMaxRegression * -best_->metric.first)
+    diagnosis = {
         Diagnosis::kDiverged,
         fmt::format("training has diverged: the Frechet distance rose from {:.3g} at iteration {} to {:.3g} ({}); try "
                     "another --seed or lower learning rates",
-                    -best_->metric.first, json_text(best_->record->at("iteration")), last.get<double>(),
+                    -best_->metric.first, json_text(best_->record->at("iteration")), last_distance.get<double>(),
                     scores_json_->value("features", "unknown features"))};
+  // Judge the teacher on held-out images if there are enough, because it can memorize even meaningless training labels.
   if (teacher && !data_.sites && data_.test && data_.test->classes() > 0 && data_.test->count() >= kMinHeldOut) {
-    sites[0].class_counts = data_.test->class_counts();  // A teacher can memorize labels that mean nothing.
+    sites[0].class_counts = data_.test->class_counts();
     sites[0].report.class_recall =
         inspect_site(samples, teacher.get(), *data_.test, {}, 1, /*compares_looks=*/false).class_recall;
   }
-  const std::string of_teacher = diagnose_teacher(sites);
-  if (of_teacher.empty()) return found;
-  if (found.kind == Diagnosis::kNone) return {Diagnosis::kPoorFit, of_teacher};
-  return {found.kind, found.text + ". Also, " + of_teacher};
+  const std::string teacher_problem = diagnose_teacher(sites);
+  if (teacher_problem.empty()) return diagnosis;
+  if (diagnosis.kind == Diagnosis::kNone) return {Diagnosis::kPoorFit, teacher_problem};
+  return {diagnosis.kind, diagnosis.text + ". Also, " + teacher_problem};
 }
 
 void RunEvaluator::add_to(Summary& summary) const {

@@ -39,9 +39,9 @@ class RunEvaluator {
   /// rank 0. Collective: every rank must call it.
   void evaluate(double seconds_training);
 
-  /// Returns why the final generator, given as its `components`, or its teacher is unusable, with advice. The result
-  /// is empty if there is no sign of that, or if the run was too short to tell. Collective: every rank
-  /// must call it, at sites after OutputGenerator::broadcast(). Only rank 0 knows whether the scores have diverged.
+  /// Checks the final generator, given as its mixture `components`, and its teacher for collapse and divergence.
+  /// Returns an explanation with advice, which is empty if nothing is wrong or the run was too short to tell. Only rank
+  /// 0 can detect divergence. Collective: every rank must call it, with sites after OutputGenerator::broadcast().
   Diagnosis diagnose_collapse(const std::vector<MixtureComponent>& components) const;
 
   /// Copies the latest scores, the best generator's record and the evaluation time into `summary`.

@@ -76,8 +76,8 @@ std::vector<std::string> changed_settings(const std::string& before, const std::
 /// Returns the findings about the training data, such as their window, as TOML comments.
 std::string data_comments(const DataSource& data) {
   std::vector<std::string> notes;
-  for (const Finding& one : data.train.findings())
-    notes.push_back((one.severity() == Severity::kWarning ? "warning: " : "") + one.text);
+  for (const Finding& finding : data.train.findings())
+    notes.push_back((finding.severity() == Severity::kWarning ? "warning: " : "") + finding.text);
   if (data.sites)
     for (const DatasetMetadata& site : data.sites->metadata())
       for (const Finding::Kind kind : site.warnings)
@@ -226,27 +226,31 @@ RunFolder::~RunFolder() = default;
 
 void RunFolder::on_train_begin(const Trainer& trainer) {
   trainer_ = &trainer;
-  const std::string file = *folder_ / "metrics.jsonl";
+  const std::string metrics_path = *folder_ / "metrics.jsonl";
   const std::vector<std::string> samples = list_samples(path_);  // Links are refused before anything changes.
   const std::vector<CellSample> cell_samples = list_cell_samples(path_);
-  std::string kept;
-  for (const json& line : read_metrics(file)) {
+  // Keep the metrics up to the iteration from which the run resumes.
+  std::string metrics_text;
+  for (const json& line : read_metrics(metrics_path)) {
     const auto iteration = line["iteration"].get<int64_t>();
     if (iteration > trainer.iteration()) continue;
     if (line.value("kind", json()) == "evaluation") last_evaluation_ = iteration;
-    kept += json_text(line) + "\n";
+    metrics_text += json_text(line) + "\n";
   }
   // The new files are written before the summary changes, so that a full disk leaves a finished run finished.
-  AtomicFile config(*folder_ / "config.toml"), metrics(file);
+  AtomicFile config(*folder_ / "config.toml");
+  AtomicFile metrics(metrics_path);
   config_start_ = data_comments(trainer.data()) + config_header();
   const std::string settings = config_start_ + trainer.settings().to_toml(/*with_descriptions=*/true);
   if (trainer.iteration() > 0)
     for (const std::string& change : changed_settings(folder_->read("config.toml"), settings))
-      kept += json_text(json{{"kind", "settings"}, {"iteration", trainer.iteration()}, {"event", change}}) + "\n";
+      metrics_text +=
+          json_text(json{{"kind", "settings"}, {"iteration", trainer.iteration()}, {"event", change}}) + "\n";
   config.write(settings.data(), settings.size());
   config.sync();
-  metrics.write(kept.data(), kept.size());
+  metrics.write(metrics_text.data(), metrics_text.size());
   metrics.sync();
+  // The summary stays only if it describes the iteration from which the run resumes.
   std::vector<std::string> outdated = {"failure.txt", kDivergedFile};
   json summary = read_summary(path_);
   if (summary.is_object() && trainer.iteration() > 0 && summary.value("iterations", json()) == trainer.iteration()) {
@@ -258,7 +262,8 @@ void RunFolder::on_train_begin(const Trainer& trainer) {
   for (const std::string& name : outdated) folder_->remove(name);
   config.commit();
   metrics.commit();
-  metrics_ = std::make_unique<LineFile>(file);
+  metrics_ = std::make_unique<LineFile>(metrics_path);
+  // Restore the best generator as of that iteration, and remove the samples of later iterations.
   std::error_code ignored;
   if (const std::string best = *folder_ / best_snapshot(trainer.iteration()); fs::exists(best))
     write_atomically(*folder_ / kBestGeneratorFile, read_text(best));

@@ -121,7 +121,8 @@ class ProgramOutputs final : public RunOutputs {
   void write_samples() override {
     const auto [shape, values] = program_.fetch_samples();
     if (values.empty()) return;
-    const int64_t iteration = context_.world().iteration(), count = std::ssize(values) / shape.size();
+    const int64_t iteration = context_.world().iteration();
+    const int64_t count = std::ssize(values) / shape.size();
     if (!are_finite(values))
       throw Diverged(
           "samples() returned NaN or infinite values at iteration {}; if the training has diverged, try a lower "
@@ -134,6 +135,7 @@ class ProgramOutputs final : public RunOutputs {
     std::vector<uint8_t> pixels;
     for (const float value : values)
       pixels.push_back(static_cast<uint8_t>(std::lround((std::clamp(value, -1.f, 1.f) + 1) * 127.5f)));
+    // This many columns make the grid about square.
     const double columns = std::ceil(std::sqrt(static_cast<double>(count * shape.height) / shape.width));
     for (const auto& observer : observers_)
       observer->on_sample_images(iteration, pixels, shape, std::min(count, static_cast<int64_t>(columns)));
@@ -141,16 +143,16 @@ class ProgramOutputs final : public RunOutputs {
 
   RunResult gather() override {
     RunResult result{.of_program = program_.fetch_results()};
-    GeneratorWeights all;
+    GeneratorWeights concatenated;
     for (const auto& [name, network, weights] : result.of_program) {
       if (!weights.is_finite())
         throw Diverged(
             "training diverged: a weight of the {} is NaN or infinite at iteration {}; try a lower learning rate", name,
             context_.world().iteration());
-      all.weights.insert(all.weights.end(), weights.weights.begin(), weights.weights.end());
-      all.state.insert(all.state.end(), weights.state.begin(), weights.state.end());
+      concatenated.weights.insert(concatenated.weights.end(), weights.weights.begin(), weights.weights.end());
+      concatenated.state.insert(concatenated.state.end(), weights.state.begin(), weights.state.end());
     }
-    result.summary = detail::summarize(context_, all);
+    result.summary = detail::summarize(context_, concatenated);
     return result;
   }
 

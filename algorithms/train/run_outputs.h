@@ -10,7 +10,7 @@ namespace agon {
 /// Holds what a run has produced so far. It is complete on rank 0 only.
 struct RunResult {
   Summary summary;
-  std::vector<MixtureComponent> generator;        ///< Of a built-in algorithm.
+  std::vector<MixtureComponent> generator;        ///< The generator or mixture of a built-in algorithm.
   std::vector<Program::TrainedModel> of_program;  ///< Program::results().
 };
 
@@ -20,7 +20,7 @@ class RunOutputs {
  public:
   virtual ~RunOutputs() = default;
 
-  /// Tells where a new feature extractor goes, and who is told of its progress. Not collective.
+  /// Sets the folder for a newly trained feature extractor, and the callback for its progress. Not collective.
   virtual void set_extractor_output(const std::string& /*folder*/, const ExtractorCallback& /*callback*/) {}
   /// Implements Trainer::open_input_files(). Not collective.
   virtual void check_inputs(bool resumes) = 0;
@@ -36,7 +36,7 @@ class RunOutputs {
   virtual RunResult gather() = 0;
   /// Sends rank 0's models to the sites.
   virtual void broadcast(RunResult& result) = 0;
-  /// Adds to the summary of a finished run what is wrong with its models.
+  /// Checks the models of a finished run for collapse and divergence, and adds the findings to its summary.
   virtual void diagnose(RunResult& /*result*/) {}
   /// Returns the models of `result` for the observers, and moves its weights out. Rank 0 only, or after broadcast().
   virtual TrainedModels models(RunResult& result) = 0;

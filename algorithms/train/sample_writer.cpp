@@ -19,7 +19,9 @@ namespace agon {
 Dataset generate_floats(Generator& generator, const std::vector<int32_t>& labels, uint64_t seed,
                         const std::string& name) {
   const SamplingSpec& spec = generator.spec();
-  const int64_t count = std::ssize(labels), size = spec.sample.size(), channels = spec.sample.channels;
+  const int64_t count = std::ssize(labels);
+  const int64_t size = spec.sample.size();
+  const int64_t channels = spec.sample.channels;
   const int64_t chunk = spec.sample.flat() ? affordable_batch(*spec.network, 4096) : generator.chunk_size();
   const auto values = std::make_shared<std::vector<float>>();  // [count, C, H, W]
   values->reserve(count * size);
@@ -29,6 +31,7 @@ Dataset generate_floats(Generator& generator, const std::vector<int32_t>& labels
                                       RandomStream::kSampling, 0, first);
     generator.append_annotations(annotations);
     const std::vector<float> batch = to_host<float>(generator.device(), x.data, x.size_per_replica());  // NHWC
+    // Transpose each sample from HWC to CHW.
     for (int64_t begin = 0; begin < std::ssize(batch); begin += size)
       for (int64_t c = 0; c < channels; ++c)
         for (int64_t i = begin + c; i < begin + size; i += channels) values->push_back(batch[i]);
@@ -50,7 +53,8 @@ Dataset generate_floats(Generator& generator, const std::vector<int32_t>& labels
 }
 
 void SampleWriter::write() {
-  constexpr int64_t kPoints = 2000, kGridSide = 10;
+  constexpr int64_t kPoints = 2000;
+  constexpr int64_t kGridSide = 10;
   std::vector<MixtureComponent> components = output_.gather([this](int64_t cell, Generator& generator) {
     if (!observers_.empty()) write_cell(cell, generator);
   });
@@ -67,7 +71,8 @@ void SampleWriter::write() {
 }
 
 void SampleWriter::write_cell(int64_t cell, Generator& generator) {
-  constexpr int64_t kPoints = 500, kGridSide = 4;
+  constexpr int64_t kPoints = 500;
+  constexpr int64_t kGridSide = 4;
   Image plot;
   try {
     if (data_.train.is_points())
@@ -95,36 +100,44 @@ SampleWriter::Grid SampleWriter::sample_grid(Generator& generator, int64_t side)
   Shape shape = spec.sample;
   if (has_masks) shape.channels = 3;
   const int64_t generated = shape.channels - spec.condition_channels;  // Images are shown without their conditions.
-  const bool plots = data_.train.is_float() || (!has_masks && !spec.pixels.is_color_or_gray(generated));
-  if (!plots) shape.channels = generated;
-  if (plots && !has_masks) {
+  // Float samples, and images whose channels are no colors, are drawn as plots.
+  const bool draws_plots = data_.train.is_float() || (!has_masks && !spec.pixels.is_color_or_gray(generated));
+  if (!draws_plots) shape.channels = generated;
+  if (draws_plots && !has_masks) {
     const auto [channels, height, width] = plot_shape(shape.channels, shape.height, shape.width);
     shape = {height, width, channels};
   }
-  const auto fitting = [](int64_t count, int64_t pixels) {
+  // Limit the rows and columns, so that the grid's sides stay within kMaxGridSide and about kPreviewSide pixels.
+  const auto limit_to_grid = [](int64_t count, int64_t pixels) {
     return std::min(count, kMaxGridSide / (pixels + 2 * GridOptions().border));
   };
   constexpr int64_t kPreviewSide = 2048;  // pixels; a hundred large images would take longer than many iterations
-  const auto shown = [&](int64_t pixels) { return std::min(side, std::max<int64_t>(2, kPreviewSide / pixels)); };
-  const int64_t columns = fitting(shown(shape.width), shape.width);
-  const int64_t rows =
-      fitting(spec.classes > 0 ? std::min<int64_t>(spec.classes, 2 * side) : shown(shape.height), shape.height);
+  const auto preview_count = [&](int64_t pixels) {
+    return std::min(side, std::max<int64_t>(2, kPreviewSide / pixels));
+  };
+  const int64_t columns = limit_to_grid(preview_count(shape.width), shape.width);
+  const int64_t rows = limit_to_grid(
+      spec.classes > 0 ? std::min<int64_t>(spec.classes, 2 * side) : preview_count(shape.height), shape.height);
   if (rows * columns == 0) return {};
   std::vector<int32_t> labels;
   for (int64_t i = 0; i < rows * columns; ++i)
     labels.push_back(spec.classes > 0 ? static_cast<int32_t>(i / columns) : 0);
-  std::vector<int32_t> all(labels.size());
-  std::iota(all.begin(), all.end(), 0);
+  std::vector<int32_t> indices(labels.size());
+  std::iota(indices.begin(), indices.end(), 0);
   const uint64_t seed = context_.gan().seed;
   if (has_masks) {
     SampleAnnotations annotations;
     const std::vector<uint8_t> images = generator.images(labels, seed, RandomStream::kSampling, 0, &annotations);
     return {overlay_masks(images, shape.height, shape.width, spec.sample.channels, annotations), shape, columns};
   }
-  if (plots) return {images_of(plot_samples(generate_floats(generator, labels, seed), all), all), shape, columns};
+  if (draws_plots)
+    return {images_of(plot_samples(generate_floats(generator, labels, seed), indices), indices), shape, columns};
   Grid grid{{}, shape, columns};
-  for (int64_t i = 0; const uint8_t value : generator.images(labels, seed, RandomStream::kSampling, 0))
-    if (i++ % spec.sample.channels < shape.channels) grid.images.push_back(value);
+  // Copy the generated channels of each pixel, and leave out those of the condition.
+  for (int64_t i = 0; const uint8_t value : generator.images(labels, seed, RandomStream::kSampling, 0)) {
+    if (i % spec.sample.channels < shape.channels) grid.images.push_back(value);
+    ++i;
+  }
   return grid;
 }
 

@@ -23,9 +23,12 @@ double best_seconds(Device& device, const std::function<void()>& run, int queued
 Speed measure_speed(Device& device, Precision precision) {
   const std::shared_ptr<Device> borrowed(&device, [](Device*) {});
   // GEMMs like those of a batched model, with operands that fit in the caches.
-  constexpr int64_t kReplicas = 8, kBatch = 64, kSide = 256;
-  const Buffer<float> x(borrowed, kReplicas * kBatch * kSide), w(borrowed, kReplicas * kSide * kSide),
-      y(borrowed, kReplicas * kBatch * kSide);
+  constexpr int64_t kReplicas = 8;
+  constexpr int64_t kBatch = 64;
+  constexpr int64_t kSide = 256;
+  const Buffer<float> x(borrowed, kReplicas * kBatch * kSide);
+  const Buffer<float> w(borrowed, kReplicas * kSide * kSide);
+  const Buffer<float> y(borrowed, kReplicas * kBatch * kSide);
   const ops::Gemm product{.replicas = kReplicas,
                           .m = kBatch,
                           .n = kSide,
@@ -36,9 +39,11 @@ Speed measure_speed(Device& device, Precision precision) {
                           .precision = precision};
   // A copy that exceeds the caches.
   constexpr int64_t kMany = int64_t{1} << 21;
-  const Buffer<float> from(borrowed, kReplicas * kMany), to(borrowed, kReplicas * kMany);
+  const Buffer<float> from(borrowed, kReplicas * kMany);
+  const Buffer<float> to(borrowed, kReplicas * kMany);
   const ops::Axpby copy{
       .replicas = kReplicas, .count = kMany, .x = {from.data(), kMany}, .y = {to.data(), kMany}, .a = 0.f, .b = 1.f};
+  // An operation so small that its time is only the launch overhead.
   const ops::Fill nothing{.replicas = kReplicas, .count = 1, .y = {to.data(), 1}};
 
   const auto seconds = [&](const auto& op, int queued) {

@@ -46,7 +46,8 @@ std::string TrainedModels::save(const Folder& folder) const {
   }
   for (const auto& [name, network, weights] : of_program) {
     ModelMetadata metadata = describe_model(*network);
-    if (!network->input(network->inputs() - 1).flat()) {  // `agon sample` must read new images like these data.
+    // For a network that takes an image, record how the data were read, so that `agon sample` reads new images alike.
+    if (!network->input(network->inputs() - 1).flat()) {
       if (!pixels.empty()) metadata["pixels"] = pixels.to_json();
       if (!mask_values.empty()) metadata["mask_values"] = json_text(mask_values);
     }
@@ -64,6 +65,7 @@ Summary detail::summarize(TrainContext& context, const GeneratorWeights& generat
   summary.workers = gan.workers;
   summary.parameters = parameter_counts(context);
   summary.comm_stats = context.world().comm_stats();
+  // If several workers have sent nothing so far, their first periodic exchange is still to come.
   if (summary.comm_stats.busiest_worker_bytes() == 0 && context.membership().size() > 1)
     summary.first_exchange = context.trace().longest_period();
   summary.weights_hash = weights_hash(generator);

@@ -59,6 +59,7 @@ struct Trainer::Impl {
       log_warning(
           "warning: the data's conditions are not used, and the generator learns the images alone; to translate "
           "between them, start from tools/examples/networks/pix2pix.toml");
+    // Run the self-check once for each network.
     std::set<const Network*> checked;
     for (const auto& [name, model] : context.state().models())
       if (!rolls_back && model->capacity() > 0 && checked.insert(&model->network()).second) self_check(*model);
@@ -79,7 +80,8 @@ struct Trainer::Impl {
     return true;
   }
 
-  /// Runs `action`. Returns false if a process has failed meanwhile, and the run continues without it.
+  /// Runs `action`, and returns true if it completes. If a process fails meanwhile, removes that process's workers and
+  /// returns false. With an asynchronous transport (NCCL), rethrows the ProcessFailure instead.
   bool attempt(const std::function<void()>& action) {
     try {
       action();
@@ -116,8 +118,12 @@ struct Trainer::Impl {
 
   /// Agrees with the other ranks on what happens before the next iteration, and does it. Returns false to stop.
   bool handle_requests(bool stop) {
-    const ControlRequest own = stop ? kStop : checkpointer.is_overdue() ? kSave : kContinue;
-    uint8_t request = processes().sync_control(iteration(), own);
+    ControlRequest local_request = kContinue;
+    if (stop)
+      local_request = kStop;
+    else if (checkpointer.is_overdue())
+      local_request = kSave;
+    uint8_t request = processes().sync_control(iteration(), local_request);
     if (const std::vector<int> ranks = processes().rejoined_ranks(); !ranks.empty())
       untimed([&] {
         membership.readmit(ranks);
@@ -129,7 +135,8 @@ struct Trainer::Impl {
     return request != kStop;
   }
 
-  /// Adapts the schedule to run.minutes by the clock of rank 0, and tells the other ranks.
+  /// Shortens or lengthens the run so that it ends after run.minutes. Rank 0 decides by its own clock, and broadcasts
+  /// the new schedule and the iteration of the next check. Collective.
   void keep_deadline() {
     if (run.minutes == 0) return;
     synchronize();
@@ -147,7 +154,9 @@ struct Trainer::Impl {
       if (schedule.text() != before)
         for (const auto& observer : observers) observer->on_reschedule(rescheduled_settings());
     }
-    const int64_t reached = deadline_check > 0 ? schedule.position(iteration()) : 0;  // A failure can lose a change.
+    // The new schedule must not move this rank backward. After a failure, which resets deadline_check to 0, that is
+    // allowed, because a change may have been lost.
+    const int64_t reached = deadline_check > 0 ? schedule.position(iteration()) : 0;
     schedule = RunSchedule(iterations_of(settings), processes().broadcast(schedule.text()));
     if (schedule.position(iteration()) < reached)
       throw InvalidState(fmt::format("the server has turned the schedule back in iteration {}", iteration()));
@@ -174,11 +183,12 @@ struct Trainer::Impl {
     progress.publish_iteration();
   }
 
+  /// Logs, evaluates, writes samples and saves a checkpoint, each if it is due after this iteration.
   void run_periodic_actions() {
     const bool logs = due(run.log_every) || iteration() == context.schedule().last();
     if (!logs && !due(run.evaluate_every) && !due(run.sample_every) && !due(run.checkpoint_every)) return;
-    // A server without workers runs ahead. Waiting for them counts as training time. Behind the barrier, every rank
-    // has received all its messages, so nothing that is logged or saved depends on an undelivered one.
+    // A server without workers runs ahead of them, and waiting for them counts as training time. After the barrier,
+    // every rank has received all its messages, so nothing that is logged or saved depends on an undelivered message.
     synchronize();
     if (context.world().is_distributed()) processes().barrier();
     if (logs) untimed([&] { progress.log(training_time.seconds(), checkpointer.latest()); });
@@ -189,7 +199,8 @@ struct Trainer::Impl {
     if (transport().is_asynchronous()) untimed([&] { processes().barrier(); });
   }
 
-  /// Saves, evaluates and samples unless the last iteration already has, and returns the result.
+  /// Ends the run, and returns its result. Saves a checkpoint, evaluates and writes samples, unless that was already
+  /// done after the last iteration, and checks the final generator for collapse.
   RunResult finish() {
     pause_timing();
     if (!saved) save_checkpoint();
@@ -250,6 +261,7 @@ struct Trainer::Impl {
     progress.publish_iteration();
   }
 
+  /// Returns the callbacks that check whether a checkpoint belongs to this run, and that restore the trainer's state.
   CheckpointTarget checkpoint_target() {
     const auto load_state = [this](const UntrustedJson& state) {
       training_time.set_seconds(state.at("seconds_training").number(0, 1e12));
@@ -258,7 +270,7 @@ struct Trainer::Impl {
       membership.set_events(events_from_json(state.at("events"), context.gan().workers));
     };
     const auto mismatch = [this](const std::string& stored) -> std::string {
-      // Per-worker state, such as feedback on its way, has the size of a batch.
+      // The batch size may change on resume, unless there are per-worker buffers, whose size depends on it.
       if (context.state().rows().empty() ? is_resumable(stored, fingerprint) : stored == fingerprint) return "";
       return fingerprint_difference(stored, fingerprint) + changed_data_advice(stored, fingerprint);
     };
@@ -268,7 +280,8 @@ struct Trainer::Impl {
 
   RunResult gather_result() {
     RunResult result = outputs->gather();
-    const double seconds = result.summary.seconds_training = training_time.seconds();
+    const double seconds = training_time.seconds();
+    result.summary.seconds_training = seconds;
     if (seconds > 0) result.summary.iterations_per_second = static_cast<double>(iteration() - rejoined_at) / seconds;
     membership.report_incidents();
     result.summary.events = membership.events();
@@ -430,7 +443,8 @@ void Trainer::run_despite_failures(const std::function<void()>& action) {
   }
 }
 
-// The device may have computed with buffers that were never delivered, so nothing that it holds is kept.
+// Rebuilds the whole run from the last checkpoint. The device may have computed with buffers that were never
+// delivered, so nothing that it holds is kept.
 void Trainer::roll_back() {
   const Settings settings = impl_->rescheduled_settings();
   const DataSource data = impl_->data;
@@ -456,7 +470,7 @@ void Trainer::roll_back() {
     } catch (const ProcessFailure&) {  // Another process has failed: start over.
     }
   }
-  impl_->checkpointer.make_overdue();  // The next failure then finds this one in the checkpoint.
+  impl_->checkpointer.make_overdue();  // Save soon, so that the checkpoint records this failure.
   if (inputs.processes->rank() == 0)
     log_warning("a process failed at iteration {}; rolling back to iteration {}", failed_at, iteration());
 }

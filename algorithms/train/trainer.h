@@ -62,8 +62,8 @@ class Trainer {
 
   /// Runs one iteration, and then the logging, evaluation, samples and checkpoint that are due. Returns false, without
   /// training, if no iteration is left. Call fit() afterwards, which runs the remaining iterations, if any, and ends
-  /// the run; the weights are those of fit() alone. The time between two steps counts as training time. Handles
-  /// failures like fit(), so iteration() may change by more or less than 1.
+  /// the run; the final weights equal those of a single call of fit(). The time between two steps counts as training
+  /// time. Handles failures like fit(), so iteration() may change by more or less than 1.
   ///
   ///   while (trainer.step()) fmt::print("{}\n", trainer.iteration());
   ///   const Summary summary = trainer.fit();
