@@ -15,12 +15,13 @@ namespace agon::cli {
 using nlohmann::json;
 
 double training_seconds(const json& plan, const Settings& settings) {
-  thread_local std::map<std::string, Speed> known;  // By device, threads and precision.
+  thread_local std::map<std::string, Speed> measured_speeds;  // By device, threads and precision.
   const RunConfig::Run& run = config_of(settings).run;
-  Speed& speed = known[fmt::format("{} {} {}", run.device, run.threads, run.precision.name)];
+  Speed& speed = measured_speeds[fmt::format("{} {} {}", run.device, run.threads, run.precision.name)];
   if (speed.flops == 0) speed = measure_speed(*open_device(run.device, static_cast<int>(run.threads)), run.precision);
-  const json& each = plan["device"];
-  return speed.seconds({each["flops"], each["bytes"], each["launches"]}) * plan["iterations"].get<double>();
+  const json& per_iteration = plan["device"];
+  return speed.seconds({per_iteration["flops"], per_iteration["bytes"], per_iteration["launches"]}) *
+         plan["iterations"].get<double>();
 }
 
 double total_bytes(const json& summary) {

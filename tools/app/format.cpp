@@ -9,15 +9,17 @@ namespace agon {
 
 std::string format_count(int64_t number) {
   std::string digits = fmt::format("{}", number);
-  const size_t first = number < 0 ? 1 : 0;
-  for (size_t at = digits.size(); at > first + 3;) digits.insert(at -= 3, 1, ',');
+  const size_t sign_length = number < 0 ? 1 : 0;
+  for (size_t group_end = digits.size(); group_end > sign_length + 3; group_end -= 3)
+    digits.insert(group_end - 3, 1, ',');
   return digits;
 }
 
 std::string format_duration(double seconds) {
   if (!(seconds >= 0 && seconds < 1e9)) return "?";
   const auto total = static_cast<int64_t>(std::llround(seconds));
-  const int64_t hours = total / 3600, minutes = total / 60 % 60;
+  const int64_t hours = total / 3600;
+  const int64_t minutes = total / 60 % 60;
   return hours ? fmt::format("{}:{:02}:{:02}", hours, minutes, total % 60)
                : fmt::format("{}:{:02}", minutes, total % 60);
 }
@@ -31,13 +33,13 @@ std::string format_bytes(double bytes) {
 }
 
 std::string elide_middle(const std::string& text) {
-  constexpr size_t kEnd = 13;
-  if (text.size() <= 2 * kEnd + 3) return text;
-  const auto begin = [&](size_t at) {  // Moves back to the start of a UTF-8 character.
+  constexpr size_t kKeptBytes = 13;
+  if (text.size() <= 2 * kKeptBytes + 3) return text;
+  const auto character_start = [&](size_t at) {  // Moves back to the start of a UTF-8 character.
     while (at > 0 && (text[at] & 0xc0) == 0x80) --at;
     return at;
   };
-  return text.substr(0, begin(kEnd)) + "…" + text.substr(begin(text.size() - kEnd));
+  return text.substr(0, character_start(kKeptBytes)) + "…" + text.substr(character_start(text.size() - kKeptBytes));
 }
 
 std::string format_number(double value) {
@@ -51,10 +53,11 @@ std::string format_number(double value) {
 }
 
 std::pair<std::string, std::string> format_mean_stddev(double mean, double stddev) {
-  const double digits = 1 - std::floor(std::log10(stddev));  // Decimals for two significant digits.
-  if (!(std::abs(mean) < 1e15 && digits <= 6)) return {format_number(mean), format_number(stddev)};
+  const double decimals = 1 - std::floor(std::log10(stddev));            // Decimals for two significant digits.
+  const bool fits_fixed_point = std::abs(mean) < 1e15 && decimals <= 6;  // false for NaN, and for a stddev of 0
+  if (!fits_fixed_point) return {format_number(mean), format_number(stddev)};
   const auto rounded = [&](double value) {
-    const std::string text = fmt::format("{:.{}f}", std::abs(value), std::max(0, static_cast<int>(digits)));
+    const std::string text = fmt::format("{:.{}f}", std::abs(value), std::max(0, static_cast<int>(decimals)));
     const size_t point = std::min(text.find('.'), text.size());
     return (value < 0 ? "-" : "") + format_count(std::stoll(text.substr(0, point))) + text.substr(point);
   };
@@ -80,12 +83,13 @@ std::string format_table(const std::vector<std::vector<std::string>>& rows) {
     for (size_t c = 0; c < row.size(); ++c) widths[c] = std::max(widths[c], length(row[c]));
   std::string text;
   for (size_t r = 0; r < rows.size(); ++r) {
-    std::string line, rule;
+    std::string line;
+    std::string rule;
     for (size_t c = 0; c < rows[r].size(); ++c) {
       const std::string pad(widths[c] - length(rows[r][c]), ' ');
-      const char* gap = c ? "  " : "";
+      const char* gap = c == 0 ? "" : "  ";
       line += gap;
-      line += c ? pad + rows[r][c] : rows[r][c] + pad;
+      line += c == 0 ? rows[r][c] + pad : pad + rows[r][c];
       rule += gap;
       rule.append(widths[c], '-');
     }

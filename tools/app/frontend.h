@@ -24,10 +24,11 @@ struct Site;
 
 namespace agon::app {
 
-/// Names the data of a Frontend in data.path and data.sites.
+/// Is the value of data.path or data.sites that selects in-memory arrays; see Frontend::load_data and load_sites.
 constexpr const char* kInMemory = "<arrays>";
 
-/// Holds the callbacks and stop flags of a call. The default one is silent. Concurrent calls need one each.
+/// Holds the callbacks and stop flags through which a call such as train() talks to its caller. A default-constructed
+/// Frontend prints nothing. Concurrent calls need one Frontend each.
 struct Frontend {
   /// Receives messages and progress. A site also calls it from other threads.
   std::function<void(const std::string& text)> write = [](const std::string&) {};
@@ -37,7 +38,8 @@ struct Frontend {
   std::function<std::string(const std::string& folder)> resume_hint = [](const std::string& folder) {
     return "resume the run in " + folder;
   };
-  /// Runs when train() or serve() starts to honor `stop`. Until then, there is nothing to save.
+  /// Is called with the run folder once train() or serve() begins to check `stop`. Before that, the run has no state to
+  /// save, so the process may simply exit.
   std::function<void(const std::string& folder)> on_stoppable = [](const std::string&) {};
   /// Runs when serve() returns to waiting for its sites, and ignores `stop` again.
   std::function<void()> on_waiting = [] {};
@@ -52,10 +54,12 @@ struct Frontend {
   std::function<DataSource(const ReadOptions&)> load_data;          ///< Opens data.path = kInMemory; may be empty.
   std::function<std::vector<Site>(const ReadOptions&)> load_sites;  ///< Opens data.sites = kInMemory; may be empty.
 
-  bool force = false;               ///< Lets outputs replace any file; see check_may_replace().
-  std::vector<std::string> rights;  ///< The assignments of --follow-links and --root, for the data that a run names.
+  bool force = false;  ///< Lets outputs replace any file; see check_may_replace().
+  /// Holds the key=value assignments of --follow-links and --root. They allow reading files outside a dataset's folder
+  /// when the dataset of an existing run is opened.
+  std::vector<std::string> rights;
 
-  std::set<std::string> warned;  ///< The budget's warnings so far, which the runs of a sweep do not repeat.
+  std::set<std::string> warned;  ///< Warnings about automatic settings so far, so that a sweep prints each only once.
 
   std::atomic<bool> stop = false;     ///< Stops train() and serve() after the current iteration, with a checkpoint.
   std::atomic<bool> cancel = false;   ///< Makes any call throw when it next reports progress.

@@ -19,7 +19,7 @@ inline std::string host_name() {
   return host;
 }
 
-/// Returns the SHA-256 hash of a list of `names`, such as a dataset's, that must not leave this machine.
+/// Returns the SHA-256 hash of `names`. A site sends it in place of names that must stay private, such as a dataset's.
 inline std::string hash_of_names(const std::vector<std::string>& names) {
   const std::string text = json_text(names);
   return sha256_of(std::as_bytes(std::span(text)));

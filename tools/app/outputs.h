@@ -1,4 +1,4 @@
-// Checks where a call is to write, before it does its work.
+// Validates output paths before a command does its work, so that it neither fails late nor overwrites user data.
 #pragma once
 
 #include <string>
@@ -8,7 +8,7 @@
 
 namespace agon::app {
 
-/// Lists what a .safetensors file can be written for. It replaces only a file with the same purpose.
+/// Lists the purposes of an output file. check_may_replace() lets an output replace only a file of the same purpose.
 enum class Packed { kSamples, kDataset, kTestSplit, kExtractor };
 
 /// Throws Error(kUsage) if the file or folder `path` cannot be created.
@@ -22,7 +22,8 @@ void check_not_overwriting(const std::string& out, const std::string& source);
 void check_may_replace(const std::string& path, const Frontend& frontend, const std::vector<std::string>& datasets = {},
                        Packed purpose = Packed::kSamples);
 
-/// Returns `others` and the datasets of the run that `source`, a run folder or a file in one, belongs to.
+/// Appends to `others` the data.path and data.sites of the run that `source` belongs to, and returns the list. `source`
+/// is a run folder or a file in one; otherwise nothing is appended.
 std::vector<std::string> datasets_of(const std::string& source, std::vector<std::string> others = {});
 
 }  // namespace agon::app

@@ -13,8 +13,8 @@ namespace agon::app {
 /// JSON; "" if there is none. Throws Error(kData) if a file is malformed.
 std::string stored_provenance(const std::string& source);
 
-/// Records the checksums of a site's data in its `folder` for a run. They stay at the site, where they tell the audit
-/// whether the data have changed.
+/// Writes the sizes and checksums of a site's datasets into `folder`, the site's folder for a run. The note stays at
+/// the site, where a later audit uses it to detect that the data have changed.
 void write_site_note(const std::string& folder, const Site& site);
 
 /// Returns what write_site_note() has recorded in `folder`; empty if there is no intact note.

@@ -19,6 +19,7 @@ struct ScoreKind {
 };
 
 /// Lists the scores in display order, the most reliable one first.
+/// The columns are key, title, note, higher_is_better and detail.
 inline constexpr ScoreKind kScores[] = {
     {"fd", "Fréchet distance", "lower is better", false},
     {"fid", "Fréchet Inception distance", "lower is better", false},
@@ -36,7 +37,7 @@ inline constexpr ScoreKind kScores[] = {
     {"coverage", "Coverage", "fraction of real neighborhoods that contain a sample, higher is better", true, true},
 };
 
-/// Lists the scalars of each of Lipizzaner's cells in a log line.
+/// Lists the metrics that Lipizzaner logs for each cell of its grid.
 inline constexpr ScoreKind kCellMetrics[] = {
     {"loss_generator", "Generator loss", "mean against the neighborhood", false},
     {"loss_discriminator", "Discriminator loss", "mean against the neighborhood", false},

@@ -109,23 +109,28 @@ std::string absolute_model_path(const std::string& name) {
 }
 
 /// Returns true if two folders hold the same names, as a copy of a dataset does.
-bool have_same_entries(const fs::path& one, const fs::path& other) {
-  std::set<fs::path> names[2];
-  std::error_code ignored;
-  for (const bool second : {false, true})
-    for (const auto& entry : fs::directory_iterator(second ? other : one, ignored))
-      names[second].insert(entry.path().filename());
-  return !names[0].empty() && names[0] == names[1];
+bool have_same_entries(const fs::path& a, const fs::path& b) {
+  const auto entries_of = [](const fs::path& folder) {
+    std::set<fs::path> names;
+    std::error_code ignored;
+    for (const auto& entry : fs::directory_iterator(folder, ignored)) names.insert(entry.path().filename());
+    return names;
+  };
+  const std::set<fs::path> in_a = entries_of(a);
+  const std::set<fs::path> in_b = entries_of(b);
+  return !in_a.empty() && in_a == in_b;
 }
 
 /// Makes the paths of the tables in `settings` absolute.
 void locate_tables(Settings& settings) {
   if (const std::string root = settings.text("data.root"); !root.empty())
     settings.set_text("data.root", absolute_data_path(root));
-  for (const char* key : {"data.labels", "data.attributes"})
-    if (const std::string text = settings.text(key), table = text.substr(0, text.rfind(':'));
-        path_exists(table) && fs::path(table).has_extension())
+  for (const char* key : {"data.labels", "data.attributes"}) {
+    const std::string text = settings.text(key);  // FILE:COLUMN
+    const std::string table = text.substr(0, text.rfind(':'));
+    if (path_exists(table) && fs::path(table).has_extension())
       settings.set_text(key, absolute_data_path(table) + text.substr(table.size()));
+  }
 }
 
 /// Applies absolute_model_path() to the models in a list of layers, and in those nested in it.
@@ -135,7 +140,8 @@ void locate_models(json& layers) {
   for (json& nested : layers) locate_models(nested);
 }
 
-/// Returns the read_keys() with the values of `assignments`.
+/// Returns settings that hold only read_keys(), with the key=value `assignments` applied. A user's own program may
+/// change the defaults of these keys.
 Settings read_settings(const std::vector<std::string>& assignments) {
   Settings settings;
   settings.declare(read_keys());
@@ -200,12 +206,14 @@ Settings settings_of_config(const std::string& text, const std::string& config,
 
 bool is_run_of_program(const std::string& folder) {
   const std::string config = Folder(folder) / "config.toml";
-  const json table = parse_toml(read_text(config), config), name = table.value("/algorithm/name"_json_pointer, json());
+  const json table = parse_toml(read_text(config), config);
+  const json name = table.value("/algorithm/name"_json_pointer, json());
   return name.is_string() && !algorithm_kinds().contains(name.get<std::string>()) && !table.contains("gan");
 }
 
 json recorded_settings(const std::string& folder) {
-  const std::string config = Folder(folder) / "config.toml", text = read_text(config);
+  const std::string config = Folder(folder) / "config.toml";
+  const std::string text = read_text(config);
   json table = parse_toml(text, config);
   if (const json seed = table.value("/run/seed"_json_pointer, json()); !seed.is_number_integer())
     fail(ErrorCode::kData, "run.seed is {} in {}, expected an integer; the file is corrupt, restore it from a backup",
@@ -247,21 +255,25 @@ std::vector<std::string> read_like_run(const std::string& source, const std::str
   const auto path_of = [&](const char* key) {
     return fs::path(run[key].is_string() ? run[key].get<std::string>() : "");
   };
-  const fs::path own = path_of("path"), sites = path_of("sites"), given = absolute_data_path(data);
-  const bool is_own = data.empty() || given == own || (!path_exists(own) && given.filename() == own.filename()) ||
-                      (!sites.empty() && (given == sites || given.parent_path() == sites)) ||
-                      have_same_entries(own, given);
+  const fs::path run_path = path_of("path");
+  const fs::path sites = path_of("sites");
+  const fs::path path = absolute_data_path(data);
+  const auto has_moved = [&] { return !path_exists(run_path) && path.filename() == run_path.filename(); };
+  const bool is_site_data = !sites.empty() && (path == sites || path.parent_path() == sites);
+  const bool is_run_data =
+      data.empty() || path == run_path || has_moved() || is_site_data || have_same_entries(run_path, path);
+  // Other datasets take over only the keys about pixels and the split, not those about files and labels.
   const std::set<std::string> for_any_data = {"size",       "resize", "channels", "window",
                                               "slice_axis", "depth",  "crops",    "hold_out"};
-  std::vector<std::string> all;
+  std::vector<std::string> merged;
   for (const Settings::Option& option : read_keys())
     if (const std::string name = option.key.substr(option.key.find('.') + 1);
-        run.contains(name) && (is_own || for_any_data.contains(name)))
-      all.push_back(option.key + "=" + to_toml(run[name]));
-  all.insert(all.end(), assignments.begin(), assignments.end());
-  if (const std::vector<DataRight> rights = ungranted_rights(read_settings(all), assignments); !rights.empty())
+        run.contains(name) && (is_run_data || for_any_data.contains(name)))
+      merged.push_back(option.key + "=" + to_toml(run[name]));
+  merged.insert(merged.end(), assignments.begin(), assignments.end());
+  if (const std::vector<DataRight> rights = ungranted_rights(read_settings(merged), assignments); !rights.empty())
     fail(ErrorCode::kUsage, "{}", rights_error(rights, config));
-  return all;
+  return merged;
 }
 
 void write_site_reading(const std::string& folder, const std::string& data,
@@ -304,9 +316,9 @@ DataSource open_dataset(const std::string& name, const ReadOptions& options, uin
 
 std::optional<DataSource> find_dataset(const std::string& name, const ReadOptions& options, uint64_t seed,
                                        const Frontend& frontend) {
-  if (name.empty() ||
-      (!is_synthetic(name) && !is_in_memory(name, frontend) && !is_path(name) && find_data(name).empty()))
-    return std::nullopt;
+  if (name.empty()) return std::nullopt;
+  const bool is_bare_name = !is_synthetic(name) && !is_in_memory(name, frontend) && !is_path(name);
+  if (is_bare_name && find_data(name).empty()) return std::nullopt;
   return open_dataset(name, options, seed, frontend);
 }
 
@@ -375,8 +387,9 @@ std::optional<DataShape> known_shape(const Settings& settings) {
 }
 
 DataShape data_shape(const Settings& settings, const Frontend& frontend, int64_t* median_side) {
-  if (!(config_of(settings).data.sites + read_options(settings).site_column).empty())
-    return shape_of(open_data(settings, frontend));
+  // Loading the data is the fallback. Synthetic data, standard datasets and raw files have cheaper ways.
+  const bool has_sites = !(config_of(settings).data.sites + read_options(settings).site_column).empty();
+  if (has_sites) return shape_of(open_data(settings, frontend));
   const std::string name = config_of(settings).data.path;
   if (is_in_memory(name, frontend)) return shape_of(open_data(settings, frontend));
   const ReadOptions options = data_options(settings);
@@ -410,9 +423,9 @@ namespace {
 /// Warns if the workers' generators differ, as after gossip: the run's scores are then means over all of them.
 void warn_of_other_generators(const json& summary, const Frontend& frontend) {
   const auto scores = summary.find("scores");
-  if (scores == summary.end() || !scores->contains("generators") || scores->contains("ranking") ||
-      (*scores)["generators"] == 1 || (scores->contains("fd_deviation") && (*scores)["fd_deviation"] == 0))
-    return;
+  if (scores == summary.end() || !scores->contains("generators") || scores->contains("ranking")) return;
+  const bool all_score_alike = scores->contains("fd_deviation") && (*scores)["fd_deviation"] == 0;
+  if ((*scores)["generators"] == 1 || all_score_alike) return;
   frontend.print("agon: using the first of {} workers' generators; the best one is in generator-best.safetensors\n",
                  json_text((*scores)["generators"]));
 }
@@ -423,7 +436,8 @@ json summary_beside(const fs::path& file) {
   return read_json_file(Folder::holding(file) / "summary.json");
 }
 
-/// Marks a `generator` whose `file` cannot know that its run is unfinished: the best one, or one before an extension.
+/// Marks `generator` as unfinished if its run's `summary` says that the run was interrupted. Its `file` does not record
+/// that if it holds the best generator, or if it was written before the run was extended.
 void update_progress(Generator& generator, const fs::path& file, const json& summary) {
   const bool is_best = file.filename() == kBestGeneratorFile;
   if (!summary.contains("interrupted") || summary["interrupted"] != true || generator.spec().iterations_planned > 0)
@@ -447,8 +461,9 @@ Generator mean_generator(Trainer& trainer) {
     for (size_t i = 0; i < values.size(); ++i) to[i] += values[i] / static_cast<float>(count);
   };
   for (int64_t i = 0; i < count; ++i) {
-    const GeneratorWeights one = trainer.algorithm().generator_weights(i);
-    add(mean.weights, one.weights), add(mean.state, one.state);
+    const GeneratorWeights replica = trainer.algorithm().generator_weights(i);
+    add(mean.weights, replica.weights);
+    add(mean.state, replica.state);
   }
   Generator generator = trainer.generator();
   generator.set(mean);
@@ -468,7 +483,7 @@ std::string unfinished_text(const SamplingSpec& spec) {
 
 Generator open_generator(std::shared_ptr<Device> device, const std::string& path, const Frontend& frontend, bool mean,
                          bool with_teacher) {
-  constexpr int64_t kAttempts = 8;
+  constexpr int64_t kAttempts = 8;  // draws for a sample that the teacher rejects; see Generator::set_attempts()
   const std::string file = generator_file(path);
   const json summary = summary_beside(file);
   const auto for_sampling = [&](Generator generator) {

@@ -27,13 +27,15 @@ struct SettingsSource {
 /// Throws Error(kUsage) if there is none.
 SettingsSource settings_source(const std::string& preset_or_file);
 
-/// Works like resolve_settings(), and downloads the unpinned models that the caller's `overrides` name.
+/// Resolves `source` with the key=value `overrides`, like resolve_settings(). Also downloads the pretrained models that
+/// `overrides` name. The user has asked for those, so they need no known hash.
 Settings settings_of_source(const SettingsSource& source, const std::vector<std::string>& overrides);
 
 /// Returns the settings of the run in `folder`, with key=value `overrides`. Looks up a dataset that has moved by name.
 Settings settings_of_run(const std::string& folder, const std::vector<std::string>& overrides = {});
 
-/// Works like the above, and adds Frontend::rights if the run needs a right to read its data.
+/// Returns the settings of the run in `folder`, like the overload above. If the run reads files outside its dataset's
+/// folder, also applies the user's --follow-links and --root from `frontend`.
 Settings settings_of_run(const std::string& folder, std::vector<std::string> overrides, const Frontend& frontend);
 
 /// Works like settings_of_run(), given the upgraded `text` of the file `config`.
@@ -43,28 +45,29 @@ Settings settings_of_config(const std::string& text, const std::string& config,
 /// Returns a run's settings by section, for display. Keys that config.toml lacks get their defaults. If
 /// the settings cannot be resolved, for example without the run's plugin, returns config.toml as written.
 nlohmann::json recorded_settings(const std::string& folder);
-/// Returns true if the run in `folder` is that of another Program, whose settings only that can read.
+/// Returns true if `folder` holds the run of a user's own training program, whose settings this binary cannot resolve.
 bool is_run_of_program(const std::string& folder);
 
-/// Returns the options with which a run reads its data. With sites, they must not depend on the data. Throws
-/// Error(kUsage) if the settings have a missing_right().
+/// Returns the options with which a run reads its data. With sites, no option may be derived from the data, because all
+/// sites must read alike. Throws Error(kUsage) if the settings need file access that the user has not granted; see
+/// Settings::missing_right().
 ReadOptions data_options(const Settings& settings);
 
 /// Returns the options that `assignments` select, each key=value for one of read_keys().
 ReadOptions data_options(const std::vector<std::string>& assignments);
 
-/// Records in a site's `folder` for a run how the site reads its `data`, for read_like_run().
+/// Records a site's dataset path and reading options (`assignments`) in its `folder` for a run, for read_like_run().
 void write_site_reading(const std::string& folder, const std::string& data,
                         const std::vector<std::string>& assignments);
 
-/// Returns the assignments that read `data` like the run or site that `source` belongs to, if any, followed by
-/// `assignments`. Those about single files and labels are included only for the run's own data, which an empty `data`
-/// stands for, and for a copy of them. Throws Error(kUsage) if `assignments` have an is_table_key(), or lack a right
-/// that the run has used.
+/// Returns the key=value options for reading the dataset `data` as the run or site of `source` read its training data,
+/// followed by the user's `assignments`. If `source` belongs to no run or site, returns only `assignments`.
+/// Options about files and labels are included only if `data` is empty, the run's own dataset, or a copy of it.
+/// Throws Error(kUsage) if `assignments` set an is_table_key(), or do not grant the file access that the run has used.
 std::vector<std::string> read_like_run(const std::string& source, const std::string& data,
                                        const std::vector<std::string>& assignments);
 
-/// Returns a text that differs between settings whose data are read from other paths or with other options.
+/// Returns a key for caching the dataset of `settings`, made of its paths and all reading options.
 std::string data_cache_key(const Settings& settings);
 
 /// Returns true if `name` is a built-in synthetic dataset.
@@ -105,8 +108,8 @@ void locate_data(Settings& settings);
 /// Returns the shape in which `settings` read a standard dataset ("mnist", "cifar10", ...), or nullopt for other data.
 std::optional<DataShape> known_shape(const Settings& settings);
 
-/// Returns the shape of a run's data, for plan(). Uses known_shape() if the dataset is not on this machine.
-/// For image files, also sets RawSplit's `median_side`.
+/// Returns the shape of a run's data, for plan(). Uses known_shape() if the dataset is not on this machine. If
+/// `median_side` is not null, it receives RawSplit::median_side, the median shorter side of images with mixed sizes.
 DataShape data_shape(const Settings& settings, const Frontend& frontend = {}, int64_t* median_side = nullptr);
 
 /// Loads a generator from a run folder, a checkpoint inside one, or a generator file. With `mean`, averages all
@@ -114,8 +117,8 @@ DataShape data_shape(const Settings& settings, const Frontend& frontend = {}, in
 Generator open_generator(std::shared_ptr<Device> device, const std::string& path, const Frontend& frontend,
                          bool mean = false, bool with_teacher = true);
 
-/// Returns a sentence that says how far the training of a generator had got if it is unfinished or was cut by a
-/// deadline, or "".
+/// Returns a sentence with the number of iterations that a generator has trained for, if its run is unfinished or was
+/// shortened by a deadline. Returns "" otherwise.
 std::string unfinished_text(const SamplingSpec& spec);
 
 }  // namespace agon::app

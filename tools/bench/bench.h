@@ -56,7 +56,7 @@ inline double tolerance(Precision precision) { return precision == Precision::kF
 /// Throws Error(kUsage) if `what` needs more memory than the device or the machine has.
 void require_memory(const Device& device, const std::string& what, double device_bytes, double host_bytes);
 
-/// Holds the flags that all rows share, and what went wrong in them.
+/// Holds the command-line flags that all benchmarks share, and collects their failures.
 struct RowOptions {
   int threads = 0;        ///< CPU threads of both agon and oneDNN.
   double seconds = 0.02;  ///< Duration of a repetition.
@@ -72,12 +72,14 @@ struct Bench {
   std::shared_ptr<Device> device;
   Roofline roofline;
   RowOptions* options = nullptr;
-  std::shared_ptr<Device> cublas, cudnn;    ///< The same GPU, restricted to one library.
-  std::shared_ptr<Buffer<float>> eviction;  ///< Exceeds the caches; null unless they are to be cold.
+  std::shared_ptr<Device> cublas;           ///< The same GPU, restricted to cuBLAS.
+  std::shared_ptr<Device> cudnn;            ///< The same GPU, restricted to cuDNN.
+  std::shared_ptr<Buffer<float>> eviction;  ///< Overwritten to evict the caches; null without --cold.
 
   /// Returns true if the device is the CPU.
   bool is_cpu() const { return device->name() == "cpu"; }
-  /// Returns the median seconds of `run`, which queues work `on` a device, over a `share` of a repetition's duration.
+  /// Returns the median time of one call of `run`, in seconds. `run` queues work on the device `on`, and is repeated
+  /// for `share` times RowOptions::seconds.
   double time(Device& on, const std::function<void()>& run, double share = 1) const;
 };
 
@@ -133,7 +135,8 @@ struct Kernel {
 using RowFactory = std::function<Kernel(Arena&)>;
 /// Holds the columns of a row, by name.
 using Counters = benchmark::UserCounters;
-/// Returns the seconds of the vendor's library, or 0 if it has no kernel. Checks its output if there is a reference.
+/// Times the same work with the vendor's library, and returns the seconds, or 0 if the library has no kernel for it.
+/// Checks the library's output against `reference` if that is given.
 using LibraryTimer = std::function<double(const std::optional<Arena>& reference, Counters&)>;
 
 /// Registers a row with Google Benchmark. `measure` returns the seconds of one repetition, or throws.
@@ -155,9 +158,11 @@ inline ops::Optimizer optimizer(Arena& arena, ops::Optimizer::Kind kind, int64_t
           .steps = {arena.values(std::vector<int32_t>(replicas, 1)), 1}};
 }
 
-/// Registers a row that moves at least `floats` floats. make(arena) returns the operation, whose sizes end the name.
+/// Registers a benchmark of the operation that make(arena) returns. `floats` is the minimum number of floats that it
+/// reads and writes. The operation's sizes are appended to `name`.
 template <class MakeOp>
 void add_operation(const Bench& bench, const std::string& name, int64_t floats, const MakeOp& make, double flops = 0) {
+  // Build the operation without memory, only to read whichever of the size fields below it has.
   Arena dry(meta_device());
   [[maybe_unused]] const auto sizes = make(dry);
   std::string shape;
@@ -200,18 +205,19 @@ void add_elementwise_rows(const Bench& bench);
 void add_layer_rows(const Bench& bench);
 /// Registers the row of dataset conversion, which runs on all CPU cores.
 void add_data_rows(const Bench& bench);
-/// Registers the collectives for messages of `sizes` bytes, between the launched processes or else between each number
-/// of `ranks` threads. Collective. Throws Error(kUsage) if there are more threads than GPUs.
+/// Registers benchmarks of the collectives, for each message size in `sizes` (bytes). They run between the launched
+/// processes or, in a single process, between threads, once for each thread count in `ranks`. Collective. Throws
+/// Error(kUsage) if there are more threads than GPUs.
 void add_collective_rows(RowOptions& options, const std::string& device, std::vector<int> ranks,
                          const std::vector<size_t>& sizes);
 
 /// Describes a matrix product or a convolution alone, without a fused bias, activation or optimizer step.
 struct Product {
   ops::Convolution shape;  ///< Its operands are ignored.
-  bool linear = false;     ///< Is a pass of a linear layer, whose shape is that of a convolution of single pixels.
+  bool linear = false;     ///< True for a linear layer, described as a convolution of 1 x 1 images.
 };
 
-/// Holds the seconds of products.
+/// Holds the time that matrix products or convolutions take in agon and in oneDNN, in seconds.
 struct ProductTiming {
   double agon = 0;
   double dnnl = 0;               ///< oneDNN's fastest variant, if its weights are already in its own layout.
@@ -225,7 +231,7 @@ ProductTiming time_product(const Bench& bench, const Product& product);
 struct OpTiming {
   std::string what;        ///< The layer, or the operation's name and shape: "Gemm R10 20x512x784 nn".
   double times = 0;        ///< Operations per iteration.
-  double seconds = 0;      ///< Total over these.
+  double seconds = 0;      ///< Total time of these operations.
   double roofline = 0;     ///< Sum of their Roofline::seconds().
   double flops = 0;        ///< FLOPs of their products, without multiplications by padding.
   ProductTiming products;  ///< Zeros unless the operations of the CPU are compared with oneDNN.
@@ -235,8 +241,9 @@ struct OpTiming {
 using IterationRunner =
     std::function<void(const std::shared_ptr<Device>& device, const std::function<void()>& after_each)>;
 
-/// Times each operation of the iterations after the first in isolation. Returns their means by operation or `by_layer`,
-/// sorted by decreasing time. By operation and on the CPU, also times the products beside oneDNN.
+/// Records the operations of each iteration after the first, and times each in isolation. Returns the mean time per
+/// iteration for each operation, or for each layer with `by_layer`, the longest first. Without `by_layer`, a CPU's
+/// matrix products and convolutions are also timed with oneDNN.
 std::vector<OpTiming> time_operations(const Bench& bench, const IterationRunner& iterate, bool by_layer);
 
 /// Holds the arguments of `agon-bench iteration`.

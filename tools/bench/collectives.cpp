@@ -14,7 +14,8 @@ using Collective = PlainCollectives::Kind;
 /// Returns element i of a rank's buffer before a collective. Sums of these small integers are exact.
 float pattern(int64_t rank, int64_t i) { return static_cast<float>((i + 1009 * rank) % 8191); }
 
-/// Returns the same element after a collective with messages of `count` elements.
+/// Returns the value that element i of a rank's buffer must have after a collective whose messages have `count`
+/// elements.
 float expected_after(Collective kind, int rank, int ranks, int64_t count, int64_t i) {
   if (kind == Collective::kGather && rank == 0) return pattern(i / count, i % count);
   if (kind == Collective::kExchange && i / count == 1) return pattern((rank + ranks - 1) % ranks, i - count);
@@ -26,14 +27,18 @@ float expected_after(Collective kind, int rank, int ranks, int64_t count, int64_
   return sum;
 }
 
-/// Returns the mean seconds of one collective, until the last rank has completed it. Collective.
+/// Checks and times one collective, and returns its mean time in seconds until the last rank has finished. Adds the
+/// bandwidths to `counters` and, if the communicator has its own collectives (MPI), their time. Every rank must call
+/// it.
 double time_collective(Transport& transport, Collective kind, size_t bytes, const RowOptions& options,
                        Counters& counters) {
   Communicator& processes = transport.processes();
-  const int ranks = processes.size(), rank = processes.rank();
+  const int ranks = processes.size();
+  const int rank = processes.rank();
   const int64_t count = bytes / sizeof(float);
   Buffer<float> buffer(transport.device(), ranks * count);
   const auto data = reinterpret_cast<std::byte*>(buffer.data());
+  // Runs `collective` once on a known pattern and checks the result. Then returns its mean time in seconds.
   const auto measure = [&](const std::function<void()>& collective) {
     const auto run = [&](int64_t repeats) {
       processes.barrier();
@@ -53,7 +58,9 @@ double time_collective(Transport& transport, Collective kind, size_t bytes, cons
       if (const float expected = expected_after(kind, rank, ranks, count, i); host[i] != expected)
         fail(ErrorCode::kRun, "wrong output: expected {}, found {}, in element {} on rank {}; try another transport",
              expected, host[i], i, rank);
-    return run(processes.broadcast(static_cast<int64_t>(std::clamp(options.seconds / run(3), 5., 1000.))));
+    // Estimate the time from three runs. Rank 0 decides, because all ranks must repeat equally often.
+    const auto repeats = static_cast<int64_t>(std::clamp(options.seconds / run(3), 5., 1000.));
+    return run(processes.broadcast(repeats));
   };
   const std::vector<size_t> parts(ranks, bytes);
   std::vector<P2POp> ring;  // as in a swap of discriminators
@@ -66,9 +73,14 @@ double time_collective(Transport& transport, Collective kind, size_t bytes, cons
     if (kind == Collective::kAllReduce) transport.all_reduce(buffer.data(), count);
   });
   const bool in_parts = kind == Collective::kScatter || kind == Collective::kGather;
-  const double bandwidth = 1e-9 * double(bytes) * (in_parts ? ranks : 1) / seconds, remote = (ranks - 1.) / ranks;
+  const double bandwidth = 1e-9 * double(bytes) * (in_parts ? ranks : 1) / seconds;
+  const double remote = (ranks - 1.) / ranks;
   counters["algbw GB/s"] = bandwidth;
-  counters["busbw GB/s"] = bandwidth * (in_parts ? remote : kind == Collective::kAllReduce ? 2 * remote : 1);
+  // As in nccl-tests, the bus bandwidth corrects for the share of the data that moves between ranks.
+  double bus_factor = 1;
+  if (in_parts) bus_factor = remote;
+  if (kind == Collective::kAllReduce) bus_factor = 2 * remote;
+  counters["busbw GB/s"] = bandwidth * bus_factor;
   auto* const plain = dynamic_cast<PlainCollectives*>(&processes);
   if (plain && transport.device()->reads_host_memory()) {
     const double theirs = measure([&] { plain->run_plain(kind, data, static_cast<int>(bytes)); });
@@ -109,8 +121,12 @@ double time_in_threads(const CollectiveLink& link, int ranks, Collective kind, s
 void add_rows_over(RowOptions& options, const CollectiveLink& link, const std::vector<int>& ranks,
                    const std::vector<size_t>& sizes) {
   const char* const names[] = {"scatter", "gather", "exchange", "broadcast", "all_reduce"};
-  const int collectives = link.is_nccl ? 5 : 4;
-  const std::string over = link.is_nccl ? "nccl" : link.transport ? options.processes->name() : "threads";
+  const int collectives = link.is_nccl ? 5 : 4;  // all_reduce is measured only with NCCL
+  std::string over = "threads";
+  if (link.is_nccl)
+    over = "nccl";
+  else if (link.transport)
+    over = options.processes->name();
   for (int index = 0; index < collectives; ++index)
     for (const int count : ranks)
       for (const size_t bytes : sizes) {
@@ -130,24 +146,25 @@ void add_collective_rows(RowOptions& options, const std::string& device, std::ve
                          const std::vector<size_t>& sizes) {
   const auto processes = options.processes;
   const bool launched = processes->size() > 1;
-  if (launched == !ranks.empty())
+  const bool uses_threads = !ranks.empty();
+  if (launched == uses_threads)
     fail(ErrorCode::kUsage,
          "expected either several processes or --ranks for threads, found {}; try agon launch --ranks 2 -- bench "
          "collectives",
          launched ? "both" : "neither");
   if (launched) ranks = {processes->size()};
-  const auto own = open_device(device, 1);
-  const std::string kind = own->name().substr(0, own->name().find(':'));
+  const auto local_device = open_device(device, 1);
+  const std::string kind = local_device->name().substr(0, local_device->name().find(':'));
   const int most = std::ranges::max(ranks);
-  if (!launched) open_rank_device(kind, most - 1);  // An unusable device is one error, not one in every row.
+  if (!launched) open_rank_device(kind, most - 1);  // Fails once here, and not in every row, if a GPU is missing.
   for (const size_t bytes : sizes) {
     if (bytes % sizeof(float)) fail(ErrorCode::kUsage, "expected a multiple of 4 for --bytes, found {}", bytes);
-    require_memory(*own, fmt::format("--bytes {}", bytes), 1. * most * bytes,
+    require_memory(*local_device, fmt::format("--bytes {}", bytes), 1. * most * bytes,
                    3. * most * bytes * (launched ? 1 : most));
   }
   for (const bool nccl : {true, false}) {
     CollectiveLink link{.transport = nullptr, .is_nccl = nccl, .device_kind = kind};
-    if (launched) link.transport = open_transport(nccl ? "auto" : "host", own, processes);
+    if (launched) link.transport = open_transport(nccl ? "auto" : "host", local_device, processes);
     const bool lacks_nccl = nccl && (launched ? link.transport->name() != "nccl" : kind == "cpu");
     if (!lacks_nccl) add_rows_over(options, link, ranks, sizes);
   }

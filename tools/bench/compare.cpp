@@ -18,12 +18,14 @@ struct Repetitions {
   std::vector<double> waiting;  ///< Time that the threads waited for a core, relative to the wall-clock time.
 };
 
-/// Returns true if even the fastest of `a` takes `limit` times as long as the upper quartile of `b`. A steady load
-/// slows all repetitions alike, so the limit grows with the waiting, doubled for the caches that are lost meanwhile.
+/// Returns true if `a` is clearly slower than `b`: even its fastest repetition takes more than `limit` times the upper
+/// quartile of `b`. Other programs slow all repetitions alike, so the limit grows by the share of time that `a` waited
+/// for a core. That share counts twice, since waiting also empties the caches.
 bool exceeds(const Repetitions& a, const Repetitions& b, double limit) {
   return quantile(a.times, 0) > (limit + 2 * quantile(a.waiting)) * quantile(b.times, 0.75);
 }
 
+/// Reads the repetitions of each benchmark from a JSON result file. Throws Error(kData) if it is missing or invalid.
 std::map<std::string, Repetitions> read_times(const std::string& path) {
   std::ifstream file(path);
   if (!file) fail(ErrorCode::kData, "cannot open {}; create it with agon-bench --benchmark_out={}", path, path);
@@ -58,7 +60,8 @@ std::map<std::string, Repetitions> read_times(const std::string& path) {
 int compare(const std::string& before, const std::string& after) {
   constexpr double kPercent = 5;
   constexpr size_t kMinRepetitions = 5;
-  auto old_rows = read_times(before), new_rows = read_times(after);
+  auto old_rows = read_times(before);
+  auto new_rows = read_times(after);
   std::map<std::string, int> counts;
   const auto report = [&](const std::string& verdict, const std::string& text) {
     ++counts[verdict];
@@ -67,7 +70,8 @@ int compare(const std::string& before, const std::string& after) {
   for (const auto& [name, row] : old_rows)
     if (!new_rows.contains(name)) report("missing", name);
   for (const auto& [name, row] : new_rows) {
-    const std::vector<double>&times = row.times, &old = old_rows[name].times;
+    const std::vector<double>& times = row.times;
+    const std::vector<double>& old = old_rows[name].times;
     if (times.empty() || old.empty()) {
       report(times.empty() ? "broken" : "new", name);
       continue;
@@ -76,13 +80,17 @@ int compare(const std::string& before, const std::string& after) {
       fail(ErrorCode::kData,
            "expected at least {} repetitions of {}, found {}; raise --benchmark_repetitions or --iterations",
            kMinRepetitions, name, count);
-    const double limit = 1 + kPercent / 100, factor = quantile(times) / quantile(old);
-    report(std::max(factor, 1 / factor) <= limit ? "same"
-           : exceeds(row, old_rows[name], limit) ? "slower"
-           : exceeds(old_rows[name], row, limit) ? "faster"
-                                                 : "noisy",
-           fmt::format("{:.2f} x: {:.1f} us (noise {:.0f}%), was {:.1f} ({:.0f}%)  {}", factor, quantile(times),
-                       100 * noise(times), quantile(old), 100 * noise(old), name));
+    const double limit = 1 + kPercent / 100;
+    const double factor = quantile(times) / quantile(old);
+    std::string verdict = "noisy";
+    if (std::max(factor, 1 / factor) <= limit)
+      verdict = "same";
+    else if (exceeds(row, old_rows[name], limit))
+      verdict = "slower";
+    else if (exceeds(old_rows[name], row, limit))
+      verdict = "faster";
+    report(verdict, fmt::format("{:.2f} x: {:.1f} us (noise {:.0f}%), was {:.1f} ({:.0f}%)  {}", factor,
+                                quantile(times), 100 * noise(times), quantile(old), 100 * noise(old), name));
   }
   fmt::print("{} slower by more than {}%, {} broken, {} missing; {} faster, {} the same, {} too noisy to tell\n",
              counts["slower"], kPercent, counts["broken"], counts["missing"], counts["faster"], counts["same"],

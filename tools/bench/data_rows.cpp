@@ -13,13 +13,17 @@
 namespace agon::bench {
 namespace {
 
-constexpr int kFiles = 100, kHeight = 218, kWidth = 178;  // the size of CelebA's images
+constexpr int kFiles = 100;
+constexpr int kHeight = 218;  // pixels, as in CelebA
+constexpr int kWidth = 178;
 
 /// Checks that `images` [count, 3, 64, 64] show the central square of synthetic_jpeg(), up to its noise.
 void check_waves(const uint8_t* images, int64_t count) {
   for (int64_t i = 0; i < count * 3 * 64 * 64; ++i) {
     const auto source = [](int64_t pixel) { return (double(pixel % 64) + 0.5) * kWidth / 64 - 0.5; };
-    const double x = source(i), y = source(i / 64) + (kHeight - kWidth) / 2, channel = double(i / (64 * 64) % 3);
+    const double x = source(i);
+    const double y = source(i / 64) + (kHeight - kWidth) / 2;
+    const double channel = double(i / (64 * 64) % 3);
     if (const double expected = 126 + 100 * std::sin(0.06 * x + 0.05 * y + 1.02 * channel);
         std::abs(images[i] - expected) > 32)
       fail(ErrorCode::kRun, "wrong output: expected about {:.0f}, found {}, in byte {}", expected, images[i], i);

@@ -26,7 +26,8 @@ using Clock = std::chrono::steady_clock;
 
 /// Returns uniform noise of the given shape. The values do not affect the timing.
 DataSource random_dataset(const DataShape& shape) {
-  const int64_t count = shape.count, size = count * shape.sample.size();
+  const int64_t count = shape.count;
+  const int64_t size = count * shape.sample.size();
   std::mt19937 random(1);
   DatasetContents contents{.name = "noise",
                            .count = count,
@@ -72,10 +73,14 @@ Work minimum_work(TrainContext& context) {
 /// Holds the measurements of the timed iterations, and their reference values.
 struct IterationTiming {
   std::string device;
-  int64_t workers, batch, count;
-  double seconds, seconds_queueing;  ///< Per iteration: wall-clock time, and the host's time to enqueue it.
-  int64_t memory, memory_planned;    ///< Bytes.
-  Work min;
+  int64_t workers;
+  int64_t batch;
+  int64_t count;                    ///< Timed iterations.
+  double seconds;                   ///< Wall-clock time per iteration.
+  double seconds_queueing;          ///< The host's time to enqueue one iteration.
+  int64_t memory;                   ///< Measured, in bytes.
+  int64_t memory_planned;           ///< Predicted by `agon plan`, in bytes.
+  Work min;                         ///< Minimum work of one iteration.
   std::vector<double> repetitions;  ///< Seconds per iteration in consecutive parts of the run.
   double waiting;                   ///< seconds_waiting() per second.
 };
@@ -88,7 +93,7 @@ DataShape capped_data_shape(const Settings& settings) {
   return shape;
 }
 
-/// Returns a runner of five iterations. The last four are one period of a lazy penalty.
+/// Returns a runner of five iterations: one for setup, and four that cover one period of a lazy gradient penalty.
 IterationRunner few_iterations(Settings settings) {
   settings.set_text("world.transport", "host");  // NCCL needs a CUDA stream, which Recorder lacks.
   return [=](const std::shared_ptr<Device>& device, const std::function<void()>& after_each) {
@@ -102,7 +107,8 @@ IterationRunner few_iterations(Settings settings) {
   };
 }
 
-/// Prints the first `printed` parts and the speedup of all products over oneDNN. Returns all parts as JSON.
+/// Prints the first `printed` timings, and the total speedup of the matrix products and convolutions over oneDNN.
+/// Returns all timings as JSON.
 nlohmann::json print_op_timings(const std::vector<OpTiming>& parts, size_t printed) {
   nlohmann::json list = nlohmann::json::array();
   const auto microseconds = [](double seconds) { return std::round(seconds * 1e7) / 10; };
@@ -129,6 +135,7 @@ nlohmann::json print_op_timings(const std::vector<OpTiming>& parts, size_t print
   return list;
 }
 
+/// Warms up and then times `iterations` training iterations on random data; 0 runs for about three seconds.
 IterationTiming iterate(Settings settings, int iterations) {
   const int64_t resident = memory_of_process("VmRSS");
   const DataShape shape = capped_data_shape(settings);
@@ -154,9 +161,12 @@ IterationTiming iterate(Settings settings, int iterations) {
   const int64_t count =
       iterations ? iterations : std::clamp<int64_t>(static_cast<int64_t>(kSeconds / timed(3).first), 5, 100000);
   const double waited = seconds_waiting();
-  double seconds = 0, queueing = 0;
+  double seconds = 0;
+  double queueing = 0;
   std::vector<double> repetitions;
-  for (int64_t i = 0, parts = std::min<int64_t>(count, 10); i < parts; ++i) {
+  // Time the run in up to ten parts of almost equal length, whose spread shows the noise.
+  const int64_t parts = std::min<int64_t>(count, 10);
+  for (int64_t i = 0; i < parts; ++i) {
     const int64_t length = (count + i) / parts;
     const auto [wall, host] = timed(length);
     repetitions.push_back(wall);
@@ -209,7 +219,8 @@ void run_iterations(const IterationOptions& run, RowOptions options) {
       measured.seconds / min, min * 1e6, measured.min.bytes * 1e-6, roofline.bytes_per_second * 1e-9,
       roofline.launch_seconds * 1e6, measured.min.flops * 1e-9, flops_per_second * 1e-9,
       static_cast<double>(measured.memory) / kMebibyte, static_cast<double>(measured.memory_planned) / kMebibyte);
-  nlohmann::json parts, rows;
+  nlohmann::json parts;
+  nlohmann::json rows;
   const std::string name =
       fmt::format("iteration/{}/N{} b{}/{}", source.name, measured.workers, measured.batch, measured.device);
   for (const double seconds : measured.repetitions)

@@ -23,10 +23,14 @@ std::shared_ptr<Device> open_restricted(const std::string& name, const std::stri
   const std::string before = std::getenv(kVariable) ? std::getenv(kVariable) : "";
   setenv(kVariable, (library + "!").c_str(), 1);
   const auto device = open_device(name);
-  before.empty() ? unsetenv(kVariable) : setenv(kVariable, before.c_str(), 1);
+  if (before.empty())
+    unsetenv(kVariable);
+  else
+    setenv(kVariable, before.c_str(), 1);
   return device;
 }
 
+/// Opens the device `name`, measures its roofline, and adds both to the header of Google Benchmark's report.
 Bench open_bench(const std::string& name, RowOptions& options) {
   const auto device = open_device(name, options.threads);
   Bench bench{device, measure_roofline(*device), &options};
@@ -37,6 +41,7 @@ Bench open_bench(const std::string& name, RowOptions& options) {
     bench.cudnn = open_restricted(device->name(), "cudnn");
   }
   if (options.cold) {
+    // The buffer that evicts the caches has at least 256 MiB, and twice the size of the largest CPU cache.
     int64_t bytes = 256 << 20;
     for (const auto& cache : benchmark::CPUInfo::Get().caches) bytes = std::max(bytes, int64_t{2} * cache.size);
     bench.eviction = std::make_shared<Buffer<float>>(device, bytes / 4);
@@ -80,11 +85,11 @@ void multiply_shapes(std::vector<LayerShape>& shapes, T LayerShape::*member, con
     }
 }
 
-/// Adds the command for a kind of layer. Each flag takes a list, and multiplies `shapes` by its values.
+/// Adds the subcommand for a kind of layer. Each flag takes a list, and `shapes` receives every combination of values.
 void add_layer_command(CLI::App& app, const std::string& kind, std::vector<LayerShape>& shapes) {
   CLI::App* command =
       app.add_subcommand(kind, "Check and time the three passes of this layer; flags take lists: 16,32");
-  command->preparse_callback([&shapes, kind](size_t) { shapes = {{kind, 20}}; });
+  command->preparse_callback([&shapes, kind](size_t) { shapes = {{.kind = kind, .batch = 20}}; });
   const auto axis = [&]<class T>(const std::string& flag, T LayerShape::*member, int min, const std::string& help) {
     const auto sweep = [&shapes, member, flag, min](const std::vector<std::string>& values) {
       multiply_shapes(shapes, member, flag, values, min);
@@ -105,7 +110,8 @@ void add_layer_command(CLI::App& app, const std::string& kind, std::vector<Layer
 
 /// Passes `flags` to Google Benchmark, after our defaults. Throws Error(kUsage) for one that it does not know.
 void initialize(char* program, std::vector<std::string> flags, const Communicator& processes) {
-  // Saved rows are interleaved, so that their spread includes the machine's drift. Ranks must keep the same order.
+  // When results are saved, repetitions run in random order, so that their spread includes drift in the machine's
+  // speed. Several processes cannot do that, because they must run the benchmarks in the same order.
   const std::string interleave = "--benchmark_enable_random_interleaving=";
   const bool saves = std::ranges::any_of(flags, [](auto& flag) { return flag.starts_with("--benchmark_out="); });
   flags.insert(flags.begin(), {saves ? "--benchmark_repetitions=10" : "--benchmark_repetitions=3",
@@ -165,6 +171,7 @@ void add_requested_rows(const Bench& bench, const std::vector<int64_t>& replicas
   }
 }
 
+/// Parses the command line, runs the selected command or else all microbenchmarks, and returns the exit code.
 int run(int argc, char** argv, RowOptions& options) {
   CLI::App app{
       "Check and time agon's kernels; without a command, at the shapes of the presets.\n"
@@ -174,8 +181,10 @@ int run(int argc, char** argv, RowOptions& options) {
   app.fallthrough()->allow_extras()->require_subcommand(0, 1);
   app.footer("The options of agon-bench --help, such as --replicas and --precision, may also follow a command.");
   std::string device_name = "all";
-  std::vector<std::string> files, precisions{"fp32"};
-  std::vector<int64_t> replicas{1}, counts;
+  std::vector<std::string> files;
+  std::vector<std::string> precisions{"fp32"};
+  std::vector<int64_t> replicas{1};
+  std::vector<int64_t> counts;
   app.add_option("--device", device_name, "Device: all (default), auto, cpu, cuda or cuda:K");
   app.add_option("--threads", options.threads, "Number of CPU threads (default: all cores)")
       ->check(CLI::Range(0, 4096));
@@ -256,8 +265,8 @@ int main(int argc, char** argv) {
     options.processes->wait_for_root();
     return code;
   } catch (const std::exception& error) {
-    const auto* const ours = dynamic_cast<const agon::Error*>(&error);
-    const int code = ours ? ours->exit_code() : static_cast<int>(agon::ErrorCode::kRun);
+    const auto* const agon_error = dynamic_cast<const agon::Error*>(&error);
+    const int code = agon_error ? agon_error->exit_code() : static_cast<int>(agon::ErrorCode::kRun);
     if (agon::report_exit_code(code)) fmt::print(stderr, "agon-bench: {}\n", error.what());
     if (options.processes->size() > 1) options.processes->abort(code);
     return code;

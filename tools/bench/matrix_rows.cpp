@@ -27,11 +27,48 @@ ops::Convolution with_operands(ops::Convolution op, Arena& arena) {
   return op;
 }
 
+/// Returns the GEMM of a linear layer's pass, which `op` describes as a convolution of 1 x 1 images.
 ops::Gemm as_gemm(const ops::Convolution& op) {
-  const int64_t R = op.replicas, B = op.batch, in = op.in_channels, out = op.out_channels;
-  const ops::Gemm passes[] = {{R, B, out, in, false, false, op.x, op.w, op.y, false, op.precision, op.intra_op},
-                              {R, B, in, out, false, true, op.y, op.w, op.x, false, op.precision, op.intra_op},
-                              {R, in, out, B, true, false, op.x, op.y, op.w, false, op.precision, op.intra_op}};
+  const int64_t R = op.replicas;
+  const int64_t B = op.batch;
+  const int64_t in = op.in_channels;
+  const int64_t out = op.out_channels;
+  const ops::Gemm passes[] = {ops::Gemm{.replicas = R,
+                                        .m = B,
+                                        .n = out,
+                                        .k = in,
+                                        .transpose_a = false,
+                                        .transpose_b = false,
+                                        .a = op.x,
+                                        .b = op.w,
+                                        .c = op.y,
+                                        .accumulate = false,
+                                        .precision = op.precision,
+                                        .intra_op = op.intra_op},
+                              ops::Gemm{.replicas = R,
+                                        .m = B,
+                                        .n = in,
+                                        .k = out,
+                                        .transpose_a = false,
+                                        .transpose_b = true,
+                                        .a = op.y,
+                                        .b = op.w,
+                                        .c = op.x,
+                                        .accumulate = false,
+                                        .precision = op.precision,
+                                        .intra_op = op.intra_op},
+                              ops::Gemm{.replicas = R,
+                                        .m = in,
+                                        .n = out,
+                                        .k = B,
+                                        .transpose_a = true,
+                                        .transpose_b = false,
+                                        .a = op.x,
+                                        .b = op.y,
+                                        .c = op.w,
+                                        .accumulate = false,
+                                        .precision = op.precision,
+                                        .intra_op = op.intra_op}};
   return passes[static_cast<int>(op.direction)];
 }
 
@@ -54,8 +91,9 @@ int64_t input_pixel(const ops::Convolution& op, int64_t q, int64_t t) {
   return is_padding ? -1 : (q / op.out_width / op.out_height * op.height + row) * op.width + col;
 }
 
-/// Computes the `count` projected outputs of `op` from its two inputs: `data`, which is x or y, and a projected
-/// `factor`.
+/// Computes `count` checksums of the output of `op` from the definition of a convolution, in double precision. `data`
+/// is one of its two inputs: y for the input gradient, and otherwise x. `factor` is the other input, after
+/// project_channels() has summed the channels of each group with random signs.
 std::vector<double> checksums_by_definition(const ops::Convolution& op, const std::vector<float>& data,
                                             const std::vector<double>& factor, size_t count) {
   const int64_t G = op.groups;
@@ -115,11 +153,12 @@ void check_definition(Device& device, const ops::Convolution& op) {
   }
 }
 
-/// Times the fastest of oneDNN's variants, which the first repetition selects.
+/// Returns a timer for oneDNN. Its first call tries all of oneDNN's variants, and later calls time only the fastest.
 LibraryTimer dnnl_timer(const Bench& bench, const ops::Convolution& shape) {
   return [=, best = std::make_shared<int>(-1)](const std::optional<Arena>& reference, Counters& counters) {
     double fastest = 0;
-    for (int variant = 0, known = *best; variant < cpu::Baseline::kVariants; ++variant) {
+    const int known = *best;  // -1 in the first call
+    for (int variant = 0; variant < cpu::Baseline::kVariants; ++variant) {
       if (known >= 0 && variant != known) continue;
       Arena arena(bench.device);
       const cpu::Baseline baseline = cpu::dnnl_baseline(with_operands(shape, arena), bench.options->threads, variant);
@@ -159,7 +198,9 @@ LibraryTimer cuda_timer(const Bench& bench, bool linear, Precision precision, co
 
 /// Adds the fused weight gradient and Adam step of a linear layer.
 void add_dense_step(const Bench& bench, const NamedLayer& layer, int64_t R) {
-  const int64_t B = layer.shape.batch, in = layer.shape.in, out = layer.shape.out;
+  const int64_t B = layer.shape.batch;
+  const int64_t in = layer.shape.in;
+  const int64_t out = layer.shape.out;
   add_operation(
       bench, with_replicas("dense step/" + layer.name, R), R * (B * (in + out) + 6 * in * out),
       [=](Arena& a) {
@@ -178,12 +219,17 @@ void add_dense_step(const Bench& bench, const NamedLayer& layer, int64_t R) {
 }  // namespace
 
 ProductTiming time_product(const Bench& bench, const Product& product) {
-  constexpr int kRounds = 3;  // The sides take turns, so that a slow period of the machine affects both.
+  constexpr int kRounds = 3;  // agon and oneDNN alternate, so that a slow period affects both.
   constexpr double kNever = std::numeric_limits<double>::infinity();
   Device& device = *bench.device;
   Arena arena(bench.device);
   const ops::Convolution op = with_operands(product.shape, arena);
-  const auto run = [&, gemm = as_gemm(op)] { product.linear ? device.run(gemm) : device.run(op); };
+  const auto run = [&, gemm = as_gemm(op)] {
+    if (product.linear)
+      device.run(gemm);
+    else
+      device.run(op);
+  };
   ProductTiming best{kNever, kNever, kNever};
   for (int round = 0; round < kRounds; ++round) {
     best.agon = std::min(best.agon, bench.time(device, run));
@@ -202,7 +248,8 @@ ProductTiming time_product(const Bench& bench, const Product& product) {
 
 void add_layer(const Bench& bench, const NamedLayer& layer, int64_t R, const std::string& precision) {
   const LayerShape& s = layer.shape;
-  const bool linear = s.kind == "linear", transposed = s.kind == "conv_transpose2d";
+  const bool linear = s.kind == "linear";
+  const bool transposed = s.kind == "conv_transpose2d";
   const auto side = [&](int64_t size, int64_t kernel, int64_t pad) {
     return transposed ? (size - 1) * s.stride + kernel - 2 * pad + s.output_pad
                       : (size + 2 * pad - kernel + s.stride) / s.stride;
@@ -224,12 +271,23 @@ void add_layer(const Bench& bench, const NamedLayer& layer, int64_t R, const std
   expect(s.output_pad < s.stride, "output padding smaller than the stride", "--output-pad");
 
   // A transposed convolution is the input gradient of the convolution from its output to its input.
-  const Size2d image = transposed ? result : s.size, map = transposed ? s.size : result;
-  ops::Convolution shape{{},           R,           s.batch,
-                         image.height, image.width, transposed ? s.out : s.in,
-                         map.height,   map.width,   transposed ? s.in : s.out,
-                         s.kernel,     s.stride,    s.pad};
-  shape.precision = precision == "bf16" ? Precision::kBf16 : precision == "tf32" ? Precision::kTf32 : Precision::kFp32;
+  const Size2d image = transposed ? result : s.size;
+  const Size2d map = transposed ? s.size : result;
+  ops::Convolution shape{.direction = {},
+                         .replicas = R,
+                         .batch = s.batch,
+                         .height = image.height,
+                         .width = image.width,
+                         .in_channels = transposed ? s.out : s.in,
+                         .out_height = map.height,
+                         .out_width = map.width,
+                         .out_channels = transposed ? s.in : s.out,
+                         .kernel = s.kernel,
+                         .stride = s.stride,
+                         .pad = s.pad};
+  shape.precision = Precision::kFp32;
+  if (precision == "tf32") shape.precision = Precision::kTf32;
+  if (precision == "bf16") shape.precision = Precision::kBf16;
   shape.intra_op = R == 1;
   shape.groups = s.groups;
   const auto [x, w, y] = operand_sizes(shape);
@@ -238,10 +296,16 @@ void add_layer(const Bench& bench, const NamedLayer& layer, int64_t R, const std
     require_memory(*bench.device, with_replicas(name, R), 3 * work.bytes, 3 * work.bytes);
   const char* const passes[] = {"forward", "input grad", "weight grad"};
   for (const int pass : {0, 1, 2}) {
+    // For a transposed convolution, the forward pass (0) and the input gradient (1) swap their directions.
     shape.direction = static_cast<Direction>(transposed && pass < 2 ? 1 - pass : pass);
     const auto make = [=](Arena& arena) {
       const ops::Convolution op = with_operands(shape, arena);
-      const auto run = [=, &arena, gemm = as_gemm(op)] { linear ? arena.device().run(gemm) : arena.device().run(op); };
+      const auto run = [=, &arena, gemm = as_gemm(op)] {
+        if (linear)
+          arena.device().run(gemm);
+        else
+          arena.device().run(op);
+      };
       return Kernel{run, [=, &arena] {
                       run();
                       check_definition(arena.device(), op);

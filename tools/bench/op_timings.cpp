@@ -40,11 +40,23 @@ std::optional<Product> product_of(const ops::Convolution& op) {
 std::optional<Product> product_of(const ops::Gemm& op) {
   using enum ops::Convolution::Direction;
   const auto linear = [&](ops::Convolution::Direction direction, int64_t batch, int64_t in, int64_t out) {
-    ops::Convolution shape{direction, op.replicas, batch, 1, 1, in, 1, 1, out, 1, 1, 0};
+    ops::Convolution shape{.direction = direction,
+                           .replicas = op.replicas,
+                           .batch = batch,
+                           .height = 1,
+                           .width = 1,
+                           .in_channels = in,
+                           .out_height = 1,
+                           .out_width = 1,
+                           .out_channels = out,
+                           .kernel = 1,
+                           .stride = 1,
+                           .pad = 0};
     shape.precision = op.precision;
     shape.intra_op = op.intra_op;
     return Product{shape, true};
   };
+  // The transposed operand tells the pass: dW = x^T dy, dx = dy W^T, or y = x W.
   if (op.transpose_a && op.transpose_b) return std::nullopt;
   if (op.transpose_a) return linear(kWeightGrad, op.k, op.m, op.n);
   return op.transpose_b ? linear(kInputGrad, op.m, op.n, op.k) : linear(kForward, op.m, op.k, op.n);
@@ -138,11 +150,12 @@ std::vector<OpTiming> time_operations(const Bench& bench, const IterationRunner&
   const auto recorder = std::make_shared<Recorder>(bench.device);
   std::map<std::string, OpTiming> parts;
   const bool compares = !by_layer && bench.is_cpu();
-  std::map<std::string, OpTiming> calls;  // one of each distinct operation
+  std::map<std::string, OpTiming> calls;  // timing of one call of each distinct operation
   double iterations = -1;
   iterate(recorder, [&] {
     const std::vector<RecordedOp> list = recorder->take();
-    if (++iterations == 0) return;  // The first iteration includes setup.
+    ++iterations;
+    if (iterations == 0) return;  // The first iteration includes setup.
     for (const RecordedOp& op : list) {
       const auto [entry, is_new] = calls.try_emplace(fmt::format("{} {} {}", op.what, op.work.flops, op.work.bytes));
       OpTiming& call = entry->second;

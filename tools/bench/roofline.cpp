@@ -30,7 +30,8 @@ double Roofline::seconds_launched(const Work& work) const {
 
 Roofline measure_roofline(Device& device) {
   const std::shared_ptr<Device> borrowed(&device, [](Device*) {});
-  const bool cpu = device.name() == "cpu", emulated = device.name().find("emulated") != std::string::npos;
+  const bool cpu = device.name() == "cpu";
+  const bool emulated = device.name().find("emulated") != std::string::npos;
   Roofline roofline;
   if (!cpu) roofline.launch_seconds = launch_seconds(device, borrowed);
   {
@@ -39,14 +40,19 @@ Roofline measure_roofline(Device& device) {
     const StridedPtr<float> values{buffer.data(), count};
     device.run(ops::Fill{1, count, values, 0.5f});
     // In place, because a CPU also reads a separate destination (write-allocate), which would not be counted.
-    const ops::Axpby in_place{1, count, values, values, 0.f, 1.f, true};
+    const ops::Axpby in_place{
+        .replicas = 1, .count = count, .x = values, .y = values, .a = 0.f, .b = 1.f, .intra_op = true};
     const double seconds = best_seconds(
         device, [&] { device.run(in_place); }, cpu ? 1 : 10);
+    // Each float is read and written once.
     roofline.bytes_per_second = 8. * static_cast<double>(count) / seconds;
   }
-  const int64_t n = emulated ? 64 : cpu ? 960 : 8192;  // 1024 would cause cache-set conflicts on a CPU.
+  int64_t n = cpu ? 960 : 8192;  // side of the matrices; 1024 would cause cache-set conflicts on a CPU
+  if (emulated) n = 64;
   Arena arena(borrowed);
-  const StridedPtr<float> a = arena.floats(1, n * n), b = arena.floats(1, n * n), c = arena.floats(1, n * n);
+  const StridedPtr<float> a = arena.floats(1, n * n);
+  const StridedPtr<float> b = arena.floats(1, n * n);
+  const StridedPtr<float> c = arena.floats(1, n * n);
   for (const Precision precision : {Precision::kFp32, Precision::kTf32, Precision::kBf16}) {
     const Precision used = precision == Precision::kBf16 && !cpu ? Precision::kTf32 : precision;
     const ops::Gemm gemm{

@@ -33,7 +33,8 @@ class Table final : public benchmark::BenchmarkReporter {
       header += fmt::format(" {:>10}", name);
       line += fmt::format(" {:10.2f}", quantile(values));
     }
-    if (std::exchange(header_, header) != header) GetOutputStream() << header << "\n";
+    if (header != header_) GetOutputStream() << header << "\n";  // only when the columns change
+    header_ = header;
     GetOutputStream() << line << "  " << runs[0].run_name.function_name << "\n" << std::flush;
   }
 
@@ -73,6 +74,7 @@ void require_memory(const Device& device, const std::string& what, double device
 
 StridedPtr<float> Arena::floats(int64_t replicas, int64_t count, float low, float high) {
   std::vector<float> host(device_->holds_data() ? replicas * count : 0);
+  // The top 24 of the 64 random bits give a uniform float in [0, 1).
   for (float& value : host) value = low + (high - low) * 0x1p-24f * static_cast<float>(random_() >> 40);
   floats_.emplace_back(device_, replicas * count).set(host);
   return {floats_.back().data(), count};
@@ -81,7 +83,8 @@ StridedPtr<float> Arena::floats(int64_t replicas, int64_t count, float low, floa
 void Arena::expect_equal(const Arena& reference, Precision precision, const std::string& who) const {
   const auto compare = [&](const auto& ours, const auto& theirs) {
     for (size_t operand = 0; operand < ours.size(); ++operand) {
-      const auto found = ours[operand].host(), expected = theirs[operand].host();
+      const auto found = ours[operand].host();
+      const auto expected = theirs[operand].host();
       double largest = 0;
       for (const double value : expected) largest = std::max(largest, std::abs(value));
       for (size_t i = 0; i < found.size(); ++i)
@@ -102,10 +105,13 @@ double Bench::time(Device& on, const std::function<void()>& run, double share) c
   int queued = is_cpu() || eviction ? 1 : kQueued;
   const size_t warmup = is_cpu() ? 1 : 3;  // plans, workspaces, graphs
   std::vector<double> times;
-  for (double begin = 0; times.size() <= warmup || now() - begin < share * options->seconds;) {
+  double begin = 0;  // start of the first run after the warmup
+  while (times.size() <= warmup || now() - begin < share * options->seconds) {
     if (eviction) {
-      const StridedPtr<float> all{eviction->data(), 0};
-      device->run(ops::Axpby{1, eviction->size(), all, all, 0.f, 1.f, true});
+      // Evict the caches by reading and writing a larger buffer.
+      const StridedPtr<float> buffer{eviction->data(), 0};
+      device->run(ops::Axpby{
+          .replicas = 1, .count = eviction->size(), .x = buffer, .y = buffer, .a = 0.f, .b = 1.f, .intra_op = true});
       device->synchronize();
     }
     const double start = now();
@@ -144,14 +150,19 @@ void add_row(const Bench& bench, const std::string& name, Work work, const RowFa
                  Arena arena(bench.device);
                  const Kernel kernel = make(arena);
                  std::optional<Arena> reference;
-                 if (!std::exchange(*checked, true)) {
-                   kernel.run_and_check ? kernel.run_and_check() : kernel.run();
+                 if (!*checked) {  // Only the first repetition compares the outputs with those of a CPU device.
+                   *checked = true;
+                   if (kernel.run_and_check)
+                     kernel.run_and_check();
+                   else
+                     kernel.run();
                    make(reference.emplace(open_device("cpu", bench.is_cpu() ? 1 : 0))).run();
                    arena.expect_equal(*reference, work.precision, bench.device->name());
                  }
                  arena.zero_decaying();
-                 const double start = now(), waited = seconds_waiting(),
-                              seconds = bench.time(*bench.device, kernel.run);
+                 const double start = now();
+                 const double waited = seconds_waiting();
+                 const double seconds = bench.time(*bench.device, kernel.run);
                  // For a counter that is always 0, Google Benchmark would write a NaN, which is not JSON.
                  counters["waiting%"] = 100 * std::max(1e-12, seconds_waiting() - waited) / (now() - start);
                  if (work.flops > 0) counters["GFLOP/s"] = 1e-9 * work.flops / seconds;
@@ -173,6 +184,7 @@ void run_rows(const RowOptions& options, bool as_table) {
   }
   if (benchmark::RunSpecifiedBenchmarks(as_table || silent ? &table : nullptr) == 0)
     fail(ErrorCode::kUsage, "no benchmark matches --benchmark_filter; --benchmark_list_tests lists their names");
+  // Warn if the threads waited for a core for more than 20% of the time, in the median.
   if (!silent && !options.waiting.empty() && quantile(options.waiting) > 20)
     fmt::print(stderr,
                "warning: threads waited for a core, which can inflate the speedups many times over; stop other "

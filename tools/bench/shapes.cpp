@@ -16,7 +16,8 @@ namespace agon::bench {
 namespace {
 
 struct Paper {
-  const char *name, *preset;
+  const char* name;
+  const char* preset;
 };
 constexpr Paper kPapers[] = {
     {"mlp", "md-gan-mnist-mlp"},           {"mnist", "md-gan-mnist-cnn"},           {"cifar", "md-gan-cifar10-cnn"},
@@ -24,6 +25,7 @@ constexpr Paper kPapers[] = {
     {"mnist-dcgan", "md-gan-mnist-dcgan"}, {"dcgan-64", "ren-serial-celeba-dcgan"},
 };
 
+/// Appends the linear layers and convolutions of `network` to `layers`, except for shapes that are already there.
 void add_network(std::vector<NamedLayer>& layers, const std::string& name, const Network& network, int64_t batch) {
   int number = 0;
   for (const Network::Node& node : network.nodes()) {
@@ -31,8 +33,15 @@ void add_network(std::vector<NamedLayer>& layers, const std::string& name, const
     if (!g) continue;
     LayerShape s{"linear", batch, node.in.size(), node.out.size()};
     if (g->kind != LayerGeometry::Kind::kDense) {
-      s = {"conv2d",  batch, node.in.channels, node.out.channels, {node.in.height, node.in.width}, g->kernel,
-           g->stride, g->pad};
+      s = {.kind = "conv2d",
+           .batch = batch,
+           .in = node.in.channels,
+           .out = node.out.channels,
+           .size = {node.in.height, node.in.width},
+           .kernel = g->kernel,
+           .stride = g->stride,
+           .pad = g->pad};
+      // Grouping divides the number of weights by the number of groups.
       s.groups = s.kernel.area() * s.in * s.out / node.parameters[0].size();
     }
     if (g->kind == LayerGeometry::Kind::kConvTranspose) {

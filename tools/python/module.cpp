@@ -39,7 +39,8 @@
 
 namespace nb = nanobind;
 
-/// Converts strings. Paths arrive as bytes, because they need not be UTF-8; invalid UTF-8 in results is replaced.
+/// Converts between std::string and Python. Accepts both str and bytes, because a path need not be valid UTF-8. Returns
+/// str, in which invalid UTF-8 is replaced.
 template <>
 struct nb::detail::type_caster<std::string> {
   NB_TYPE_CASTER(std::string, const_name("str"))
@@ -63,7 +64,7 @@ namespace {
 
 /// Holds a reference to the elements of a Python array, which keeps them alive.
 using Bytes = nb::ndarray<const uint8_t, nb::ndim<1>, nb::c_contig, nb::device::cpu>;
-/// Holds arrays by name, each as NumPy's type string, its shape and its elements in C order.
+/// Maps the name of each array to its NumPy type string (such as "|u1"), its shape, and its bytes in C order.
 using Arrays = std::map<std::string, std::tuple<std::string, std::vector<int64_t>, Bytes>>;
 
 std::vector<NamedArray> named_arrays(const Arrays& arrays) {
@@ -83,13 +84,14 @@ RawSource read_from_memory(const Arrays& arrays, const std::string& source, cons
                   options);
 }
 
-/// Returns `split` as a dataset. It shares the memory of `array` if that holds just its images, in the engine's layout.
+/// Converts `split` to a dataset. `array` is the Python array that the split was read from, and may be null. If it
+/// already holds exactly the split's images as uint8 [N, C, H, W], the dataset shares its memory instead of copying it.
 Dataset to_dataset(const RawSplit& split, const Arrays::mapped_type* array, const ReadOptions& options) {
-  if (!array || split.is_float() || split.conditions || options.size > 0 || options.channels > 0 ||
-      options.masks == "last-channel")
-    return in_memory(split);
+  const bool converts_pixels = options.size > 0 || options.channels > 0 || options.masks == "last-channel";
+  if (!array || split.is_float() || split.conditions || converts_pixels) return in_memory(split);
   const auto& [type, shape, bytes] = *array;
   const int64_t n = split.count, c = split.channels, h = split.height, w = split.width;
+  // With one channel, the order of the axes does not matter. If c == w, the array might be [N, H, W, C].
   const bool is_planar = c == 1 ? shape[0] == n : shape == std::vector{n, c, h, w} && c != w;
   if (type != "|u1" || !is_planar) return in_memory(split);
   return Dataset({.name = split.name,
@@ -106,6 +108,7 @@ Dataset to_dataset(const RawSplit& split, const Arrays::mapped_type* array, cons
                   .annotations = split.annotations});
 }
 
+/// Makes `frontend` read its training and test data from `arrays` instead of from files.
 void set_data(Frontend& frontend, const Arrays& arrays) {
   frontend.load_data = [arrays](const ReadOptions& options) {
     const RawSource raw = hold_out(read_from_memory(arrays, kInMemory, options), options);
@@ -116,6 +119,7 @@ void set_data(Frontend& frontend, const Arrays& arrays) {
   };
 }
 
+/// Makes `frontend` read the data of its simulated sites from memory. `by_name` maps each site's name to its arrays.
 void set_sites(Frontend& frontend, const std::map<std::string, Arrays>& by_name) {
   frontend.load_sites = [by_name](const ReadOptions& options) {
     std::vector<Site> sites;
@@ -131,20 +135,24 @@ void set_sites(Frontend& frontend, const std::map<std::string, Arrays>& by_name)
 
 // ---- Calls ----------------------------------------------------------------------------------------------------------
 
-/// Passes the library's log messages to the caller that their thread works for. Helper threads print their warnings.
+/// Forwards the library's log messages to the Python call that is running on the same thread. Other threads have no
+/// such caller, so their warnings go to stderr, and their other messages are dropped.
 struct CallerSink final : spdlog::sinks::base_sink<spdlog::details::null_mutex> {
   void sink_it_(const spdlog::details::log_msg& message) override {
     if (message.level < spdlog::level::warn && (!caller || quiet)) return;
     const std::string text =
         fmt::format("agon: {}\n", std::string_view(message.payload.data(), message.payload.size()));
-    caller ? caller->write(text) : void(std::fputs(text.c_str(), stderr));
+    if (caller)
+      caller->write(text);
+    else
+      std::fputs(text.c_str(), stderr);
   }
   void flush_() override {}
   static inline thread_local const Frontend* caller = nullptr;
   static inline thread_local bool quiet = false;
 };
 
-/// Calls a function whenever the run folder has added to metrics.jsonl.
+/// Calls `notify` whenever the run has appended a line to metrics.jsonl.
 struct MetricsObserver final : Observer {
   explicit MetricsObserver(std::function<void()> function) : notify(std::move(function)) {}
   void on_log(const LogRecord&) override { notify(); }
@@ -153,7 +161,8 @@ struct MetricsObserver final : Observer {
   const std::function<void()> notify;
 };
 
-/// Calls `work` without the GIL, and logs to `frontend`, which may be null. Throws only Error.
+/// Releases Python's GIL, calls `work`, and returns its result. Meanwhile, log messages go to `frontend`, which may be
+/// null. With `quiet`, only warnings and errors are logged. Converts any std::exception to an agon Error.
 template <class Work>
 auto released(const Frontend* frontend, const Work& work, bool quiet = false) {
   const nb::gil_scoped_release without_gil;
@@ -174,13 +183,14 @@ void read_with(Arguments& arguments, const std::string& assignment) {
   arguments.reading.push_back(assignment);
 }
 
+/// Returns the names of the configuration keys of a run, of its evaluation, and of all algorithms.
 std::vector<std::string> keys() {
-  std::vector<std::string> all;
+  std::vector<std::string> names;
   for (const auto& options : {detail::run_options(), evaluation_options()})
-    for (const Settings::Option& option : options) all.push_back(option.key);
+    for (const Settings::Option& option : options) names.push_back(option.key);
   for (const auto& [name, kind] : algorithm_kinds())
-    for (const Settings::Option& option : kind.options) all.push_back(option.key);
-  return all;
+    for (const Settings::Option& option : kind.options) names.push_back(option.key);
+  return names;
 }
 
 std::string read_run_json(const std::string& folder) {
@@ -194,6 +204,7 @@ std::string read_run_json(const std::string& folder) {
 
 // ---- Arrays out -----------------------------------------------------------------------------------------------------
 
+/// Moves `values` into a NumPy array of `shape`, without copying them.
 template <class T>
 nb::object to_numpy(std::vector<T> values, const std::vector<size_t>& shape) {
   auto* owned = new std::vector<T>(std::move(values));
@@ -208,28 +219,31 @@ std::string provenance(const std::string& file) {
   });
 }
 
+/// Generates samples, and returns the tuple (images, labels, class names, extras). `extras` is a dictionary with those
+/// of the masks, attributes, soft labels and latent vectors that the samples have.
 nb::tuple sample_arrays(const Frontend& frontend, const SampleArguments& arguments) {
   Samples samples = released(&frontend, [&] { return sample(arguments, frontend); });
   const std::vector<size_t> shape(samples.shape.begin(), samples.shape.end());
   Annotations& annotations = samples.annotations;
-  nb::dict more;
+  nb::dict extras;
   if (annotations.masks)
-    more["masks"] = to_numpy(std::vector(annotations.masks->begin(), annotations.masks->end()),
-                             {shape[0], shape[shape.size() - 2], shape.back()});
+    extras["masks"] = to_numpy(std::vector(annotations.masks->begin(), annotations.masks->end()),
+                               {shape[0], shape[shape.size() - 2], shape.back()});
   if (const size_t count = annotations.attribute_names.size()) {
-    more["attributes"] = to_numpy(std::move(annotations.attributes), {shape[0], count});
-    more["attribute_names"] = annotations.attribute_names;
+    extras["attributes"] = to_numpy(std::move(annotations.attributes), {shape[0], count});
+    extras["attribute_names"] = annotations.attribute_names;
   }
   if (const size_t classes = annotations.soft_labels.size() / shape[0])
-    more["soft_labels"] = to_numpy(std::move(annotations.soft_labels), {shape[0], classes});
-  if (!samples.latent_labels.empty()) more["latent_labels"] = to_numpy(std::move(samples.latent_labels), {shape[0]});
+    extras["soft_labels"] = to_numpy(std::move(annotations.soft_labels), {shape[0], classes});
+  if (!samples.latent_labels.empty()) extras["latent_labels"] = to_numpy(std::move(samples.latent_labels), {shape[0]});
   if (const size_t size = samples.latents.size() / shape[0])
-    more["latents"] = to_numpy(std::move(samples.latents), {shape[0], size});
+    extras["latents"] = to_numpy(std::move(samples.latents), {shape[0], size});
   return nb::make_tuple(
       samples.floats.empty() ? to_numpy(std::move(samples.pixels), shape) : to_numpy(std::move(samples.floats), shape),
-      to_numpy(std::move(samples.labels), {shape[0]}), samples.class_names, more);
+      to_numpy(std::move(samples.labels), {shape[0]}), samples.class_names, extras);
 }
 
+/// Translates an agon Error to the Python exception class for its exit code.
 void raise_error(const std::exception_ptr& exception, void*) {
   try {
     std::rethrow_exception(exception);
@@ -239,6 +253,7 @@ void raise_error(const std::exception_ptr& exception, void*) {
   }
 }
 
+/// Exposes the structs with each command's arguments to Python.
 void bind_arguments(nb::module_& module) {
   nb::class_<SettingsArguments>(module, "SettingsArguments")
       .def(nb::init<>())
@@ -312,6 +327,7 @@ void bind_arguments(nb::module_& module) {
       .def_rw("threads", &AuditArguments::threads);
 }
 
+/// Exposes agon's commands to Python. Each releases the GIL while it runs, and most return their result as JSON text.
 void bind_commands(nb::module_& module) {
   module.def("train", [](Frontend& frontend, const TrainArguments& arguments) {
     return released(
@@ -377,9 +393,9 @@ NB_MODULE(_core, module) {  // NOLINT(performance-unnecessary-value-param): nano
   module.attr("VERSION") = AGON_VERSION;
   module.attr("IN_MEMORY") = kInMemory;
   module.def("read_keys", [] {
-    std::vector<std::string> all;
-    for (const Settings::Option& option : read_keys()) all.push_back(option.key);
-    return all;
+    std::vector<std::string> names;
+    for (const Settings::Option& option : read_keys()) names.push_back(option.key);
+    return names;
   });
   module.def("load_plugin", [](const std::string& file) { released(nullptr, [&] { load_plugin(file); }); });
   module.def("fail_without_privacy",

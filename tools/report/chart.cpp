@@ -18,9 +18,10 @@ struct Axis {
   double low, high, step, unit = 1;
   std::string unit_name;  // Suffix of the tick labels: " KiB", "e9".
 
-  /// With `bytes`, ticks are round numbers of KiB, MiB, ...
+  /// Chooses limits and ticks that cover the values from `min` to `max`. If `bytes` is true, the ticks are round
+  /// numbers of KiB, MiB and so on.
   Axis(double min, double max, bool bytes, int ticks = 5) {
-    if (!(max - min > 1e-9 * std::max(std::abs(min), std::abs(max)))) {  // The range is empty.
+    if (!(max - min > 1e-9 * std::max(std::abs(min), std::abs(max)))) {  // All values are equal, so widen the range.
       const double margin = std::abs(min) * 0.1;
       min -= margin;
       max += min == 0 ? 1 : margin;
@@ -39,9 +40,15 @@ struct Axis {
       unit = std::pow(10, power);
       unit_name = fmt::format("e{}", power);
     }
-    const double raw = (max - min) / ticks, magnitude = unit * std::pow(10, std::floor(std::log10(raw / unit)));
-    const double lead = raw / magnitude;
-    step = magnitude * (lead <= 1 ? 1 : lead <= 2 ? 2 : lead <= 5 ? 5 : 10);
+    // Round the distance between ticks up to 1, 2, 5 or 10 times a power of ten.
+    const double raw = (max - min) / ticks;
+    const double magnitude = unit * std::pow(10, std::floor(std::log10(raw / unit)));
+    const auto round_up = [](double leading) {
+      for (const int factor : {1, 2, 5})
+        if (leading <= factor) return factor;
+      return 10;
+    };
+    step = magnitude * round_up(raw / magnitude);
     low = std::floor(min / step) * step;
     high = std::ceil(max / step) * step;
   }
@@ -172,6 +179,7 @@ Html legend(const std::vector<std::string>& names) {
 
 Html dot_plot(const std::vector<DotRow>& rows, const ChartOptions& options) {
   constexpr double kRow = 24, kCharWidth = 6.5, kPlot = 324;
+  // Shorten the names of the rows, unless two of them would then be equal.
   std::set<std::string> short_names;
   for (const DotRow& row : rows) short_names.insert(elide_middle(row.name));
   const auto name_of = [&](const DotRow& row) {
@@ -193,10 +201,10 @@ Html dot_plot(const std::vector<DotRow>& rows, const ChartOptions& options) {
   if (max < min) return {};
   const Axis axis(min, max, options.bytes, /*ticks=*/4);
   const double bottom = kTop + kRow * static_cast<double>(rows.size());
-  const double names = 20 + kCharWidth * static_cast<double>(longest);
-  const auto px = [&](double x) { return names + axis.fraction(x) * kPlot; };
+  const double names_width = 20 + kCharWidth * static_cast<double>(longest);
+  const auto px = [&](double x) { return names_width + axis.fraction(x) * kPlot; };
 
-  Html svg = figure_header(options, names + kPlot + kRight, bottom + 24);
+  Html svg = figure_header(options, names_width + kPlot + kRight, bottom + 24);
   for (double x = axis.low; x <= axis.high + axis.step / 2; x += axis.step)
     svg += html(
         "<path class=\"grid\" d=\"M{0:.1f} {1}V{2:.1f}\"/><text class=\"x\" x=\"{0:.1f}\" y=\"{3:.1f}\">{4}</text>\n",
@@ -204,9 +212,10 @@ Html dot_plot(const std::vector<DotRow>& rows, const ChartOptions& options) {
   for (size_t i = 0; i < rows.size(); ++i) {
     const DotRow& row = rows[i];
     const double y = kTop + kRow * (static_cast<double>(i) + 0.5);
-    svg += html("<text class=\"y\" x=\"{}\" y=\"{:.1f}\"><title>{}</title>{}</text>", names - 10, y + 4, row.name,
+    svg += html("<text class=\"y\" x=\"{}\" y=\"{:.1f}\"><title>{}</title>{}</text>", names_width - 10, y + 4, row.name,
                 name_of(row));
     if (!std::isfinite(row.mean)) continue;
+    // Draw a bar over mean +- standard deviation with a tick at the mean, and then a dot for each value.
     svg += html("<g class=\"c{}\"><path d=\"M{:.1f} {:.1f}H{:.1f}M{:.1f} {:.1f}v10\"/>", i % 8,
                 px(row.mean - row.stddev), y, px(row.mean + row.stddev), px(row.mean), y - 5);
     for (const double value : row.values)

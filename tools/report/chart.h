@@ -13,7 +13,7 @@ namespace agon::cli {
 struct Series {
   std::string name;
   std::vector<std::pair<double, double>> points;  ///< (x, y), sorted by x. Non-finite points are skipped.
-  int color = 0;                                  ///< Index in the legend. After eight, colors repeat with dashes.
+  int color = 0;                                  ///< Index in the legend. From 8 on, lines are dashed or dotted.
   bool dashed = false;
   std::vector<double> stddevs;  ///< Error bar of each point, or empty.
 };

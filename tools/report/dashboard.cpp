@@ -20,16 +20,19 @@ constexpr int64_t kMaxDashboardCells = 1 << 14;
 constexpr size_t kMaxCellRecords = 20'000;        // per kind of line
 constexpr size_t kMaxCellImageBytes = 8'000'000;  // per run
 
-/// Removes epochs at even distances until about `limit` of the `total` size is left. Keeps the last epoch.
+/// Keeps only every n-th epoch, so that the size of the data drops from `total` to about `limit` or less. Always keeps
+/// the last epoch.
 template <class Value>
 void subsample_epochs(std::map<int64_t, Value>& epochs, size_t total, size_t limit) {
   const size_t stride = total / limit + 1;
   size_t later = epochs.size();
-  for (auto epoch = epochs.begin(); epoch != epochs.end();)
-    epoch = --later % stride == 0 ? std::next(epoch) : epochs.erase(epoch);
+  for (auto epoch = epochs.begin(); epoch != epochs.end();) {
+    --later;  // the number of epochs after this one
+    epoch = later % stride == 0 ? std::next(epoch) : epochs.erase(epoch);
+  }
 }
 
-/// Maps epochs to lists of objects with a "cell".
+/// Maps each epoch to a JSON list with one object for each cell of Lipizzaner's grid.
 using CellLists = std::map<int64_t, const json*>;
 
 /// Returns the list `key` of each metrics line that has one. If an epoch was repeated, its last line wins.
@@ -45,7 +48,8 @@ CellLists cell_lists(const RunRecord& run, const char* key) {
   return lists;
 }
 
-/// Returns the frames [[epoch, {cell: value}], ...] of the field `key`.
+/// Returns the value of the field `key` for every epoch and cell, as the dashboard's script expects it: [[epoch, {cell:
+/// value}], ...].
 json frames_of(const CellLists& lists, const char* key) {
   json frames = json::array();
   for (const auto& [epoch, cells] : lists) {
@@ -57,7 +61,7 @@ json frames_of(const CellLists& lists, const char* key) {
   return frames;
 }
 
-/// Returns the frames of the cells' sample images, in Base64.
+/// Returns the sample image of every cell for some epochs, as [[epoch, {cell: Base64 of the PNG file}], ...].
 json sample_frames(const RunRecord& run) {
   std::map<int64_t, std::vector<const CellSample*>> epochs;
   size_t bytes = 0;
@@ -86,7 +90,8 @@ Torus grid_of(const ReportedRun& run) {
   return Torus(cells.get<int64_t>());
 }
 
-/// Returns the elements of a dashboard, with the data for assets/dashboard.js in an attribute.
+/// Returns the HTML of a run's dashboard, or nothing unless it is a Lipizzaner run with metrics. The script
+/// assets/dashboard.js draws the dashboard from the JSON in the attribute data-grid.
 Html dashboard_of(const ReportedRun& run) {
   if (run.settings.value("/algorithm/name"_json_pointer, json()) != "lipizzaner") return {};
   const CellLists rankings = cell_lists(run.record, "ranking"), logs = cell_lists(run.record, "cells");

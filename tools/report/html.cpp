@@ -28,7 +28,8 @@ std::string_view html_detail::escaped(const Html& markup) { return markup.markup
 Html html_table(const Html& rows) { return html("<div class=scroll><table>{}</table></div>\n", rows); }
 
 std::string html_page(const std::string& title, const Html& body) {
-  // Trusted Types make browsers refuse innerHTML and its like.
+  // The Content-Security-Policy blocks network requests, and all scripts except the dashboard's. Its last rule keeps
+  // that script from inserting strings as HTML, for example with innerHTML.
   const Html policy = html(
       "default-src 'none'; img-src data:; style-src 'unsafe-inline'; script-src 'sha256-{}'; base-uri 'none'; "
       "form-action 'none'; require-trusted-types-for 'script'",
@@ -50,6 +51,7 @@ std::string base64(const std::string& bytes) {
   std::string text;
   text.reserve((bytes.size() + 2) / 3 * 4);
   for (size_t i = 0; i < bytes.size(); i += 3) {
+    // Pack three bytes into 24 bits, and write those as four digits of 6 bits. "=" pads an incomplete last group.
     uint32_t group = 0;
     for (size_t j = 0; j < 3; ++j)
       group = group << 8 | (i + j < bytes.size() ? static_cast<uint8_t>(bytes[i + j]) : 0u);

@@ -27,7 +27,8 @@ requires(std::is_arithmetic_v<Number> && sizeof(Number) > 1)  // A char would be
   return number;
 }
 
-/// Holds a format string that is known at compile time. Rejects attribute values that escaping would not protect.
+/// Holds a format string that is known at compile time. Fails to compile if an HTML attribute has a single-quoted value
+/// or an unquoted {}, because escaping protects only values in double quotes.
 template <class... Args>
 struct Format {
   consteval Format(const char* literal) : text(literal) {
@@ -40,7 +41,7 @@ struct Format {
 
 }  // namespace html_detail
 
-/// Holds a fragment of a page. Only html() creates one that is not empty.
+/// Holds a fragment of HTML that is safe to insert into a page. Only html() can create one from a string.
 class Html {
  public:
   Html() = default;
@@ -80,7 +81,7 @@ Html html_row(const Cells&... cells) {
 Html html_table(const Html& rows);
 
 /// Wraps `body` in a page with agon's style sheet.
-/// Its Content-Security-Policy allows no request, and no script but kDashboardScript.
+/// Its Content-Security-Policy blocks all network requests, and all JavaScript except kDashboardScript.
 std::string html_page(const std::string& title, const Html& body);
 
 /// Encodes `bytes` in Base64, for embedding an image in a page.

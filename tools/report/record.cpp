@@ -39,6 +39,8 @@ void check_type(const json& object, const std::string& key, const JsonType& kind
        kind.name);
 }
 
+/// Checks the types of the fields of one evaluation, including its ranking of Lipizzaner cells if it has one. Throws
+/// Error(kData) with a message that begins with `where`.
 void check_scores(const json& scores, const std::string& where) {
   for (const char* count : {"modes", "modes_total", "samples", "real_samples", "generators"})
     check_type(scores, count, kInteger, where);
@@ -65,6 +67,7 @@ void check_scores(const json& scores, const std::string& where) {
   }
 }
 
+/// Checks the types of the fields of a summary.json that was read from `file`. Throws Error(kData) for a wrong type.
 void check_summary(const json& summary, const std::string& file) {
   if (!summary.is_object()) fail(ErrorCode::kData, "{} is not a JSON object; the file is corrupt", file);
   check_type(summary, "iterations", kInteger, file);
@@ -88,7 +91,8 @@ void check_summary(const json& summary, const std::string& file) {
     }
 }
 
-/// Checks the "cells" of a log line.
+/// Checks the list "cells" in a line of metrics.jsonl, which has an object for each cell of a Lipizzaner grid. Throws
+/// Error(kData) if a field has the wrong type, or a mixture has not exactly one weight for each member.
 void check_cells(const json& line, const std::string& where) {
   check_type(line, "cells", kArray, where);
   for (const json& cell : line.value("cells", json::array())) {
@@ -147,13 +151,13 @@ json read_summary(const std::string& folder) {
 
 json scores_of_result(json scores) {
   if (!scores.contains("ranking")) return scores;
-  json first = scores["ranking"][0];
-  first.erase("cell");
-  if (scores.contains("fid") && first.contains("fd")) first["fid"] = first["fd"];
-  for (const auto& [name, value] : first.items())  // Drop the statistics over all mixtures.
+  json best = scores["ranking"][0];
+  best.erase("cell");
+  if (scores.contains("fid") && best.contains("fd")) best["fid"] = best["fd"];
+  for (const auto& [name, value] : best.items())  // Drop the statistics over all mixtures.
     for (const std::string& about : {name + "_deviation", name + "_best"}) scores.erase(about);
   scores.erase("stderr");
-  scores.update(first);
+  scores.update(best);
   return scores;
 }
 
@@ -162,31 +166,34 @@ json with_mean_scores(json summary, const std::vector<json>& metrics) {
   std::map<std::string, std::vector<double>> values;
   std::vector<double> positions;
   for (const json& line : metrics) {
-    if (line.value("kind", "") != "evaluation" || 5 * line["iteration"].get<int64_t>() < 4 * end) continue;
+    if (line.value("kind", "") != "evaluation") continue;
+    const bool is_in_last_fifth = 5 * line["iteration"].get<int64_t>() >= 4 * end;
+    if (!is_in_last_fifth) continue;
     positions.push_back(line["iteration"].get<double>() / static_cast<double>(end));
     const json scores = scores_of_result(line);
     for (const ScoreKind& score : kScores)
       if (scores.contains(score.key)) values[score.key].push_back(scores[score.key].get<double>());
   }
-  for (const auto& [name, all] : values)
-    if (summary.value("scores", json::object()).contains(name)) summary["scores"][name] = mean_of(all);
+  for (const auto& [name, series] : values)
+    if (summary.value("scores", json::object()).contains(name)) summary["scores"][name] = mean_of(series);
   if (!positions.empty()) summary["scores"]["averaged_at"] = std::round(10 * mean_of(positions)) / 10;
   return summary;
 }
 
 std::string features_of(const std::vector<json>& scores) {
   std::set<std::string> names;
-  for (const json& one : scores)
-    if (one.contains("features")) names.insert(one_line(one["features"].get<std::string>()));
+  for (const json& evaluation : scores)
+    if (evaluation.contains("features")) names.insert(one_line(evaluation["features"].get<std::string>()));
   return fmt::format("{}", fmt::join(names, " and "));
 }
 
 std::string why_incomparable(const std::vector<json>& scores) {
   std::set<std::string> extractors;
   std::set<int64_t> counts;
-  for (const json& one : scores) {
-    if (const std::string extractor = one.value("extractor_hash", ""); !extractor.empty()) extractors.insert(extractor);
-    if (one.contains("samples")) counts.insert(one["samples"].get<int64_t>());
+  for (const json& evaluation : scores) {
+    if (const std::string extractor = evaluation.value("extractor_hash", ""); !extractor.empty())
+      extractors.insert(extractor);
+    if (evaluation.contains("samples")) counts.insert(evaluation["samples"].get<int64_t>());
   }
   if (extractors.size() > 1)
     return fmt::format(

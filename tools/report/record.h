@@ -22,10 +22,12 @@ nlohmann::json read_summary(const std::string& folder);
 nlohmann::json scores_of_result(nlohmann::json scores);
 
 /// Returns `summary` with each score averaged over the evaluations in the last 20% of the iterations, to reduce noise.
-/// Adds `averaged_at`, the mean position of these evaluations in [0, 1]. Means are comparable only if it is equal.
+/// Adds `averaged_at`, the mean position of these evaluations in the run, from 0 to 1. Two runs are comparable only if
+/// they have the same `averaged_at`.
 nlohmann::json with_mean_scores(nlohmann::json summary, const std::vector<nlohmann::json>& metrics);
 
-/// Returns the distinct names of the features that `scores` are measured in, or "" if none states them.
+/// Returns the names of the feature extractors behind `scores`, such as "untrained CNN", joined by " and ". Returns ""
+/// if none of the scores names its extractor.
 std::string features_of(const std::vector<nlohmann::json>& scores);
 
 /// Returns a warning if the scores come from different feature extractors or sample counts, and "" otherwise.

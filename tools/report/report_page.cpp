@@ -24,7 +24,8 @@ namespace {
 
 using nlohmann::json;
 
-/// Returns (`over`, `key`) pairs from the metrics lines of `kind`. If an iteration was repeated, its last line wins.
+/// Returns the points (x, y) of a curve from the lines of metrics.jsonl that are of `kind`. The field `over` gives x,
+/// and the field `key` gives y. If an iteration was repeated, its last line wins.
 std::vector<std::pair<double, double>> curve(const RunRecord& run, const std::string& kind, const std::string& key,
                                              const std::string& over = "iteration") {
   std::map<int64_t, std::pair<double, double>> points;
@@ -47,6 +48,8 @@ struct XAxis {
 constexpr XAxis kIterations{"iteration", "iterations"}, kBytes{"bytes", "bytes sent by all participants", true},
     kSeconds{"seconds_simulated", "seconds on the simulated machines and links"};
 
+/// Returns a chart for each score, with a line for each run and `over` on the x axis. Minor scores are plotted only
+/// over iterations.
 Html score_charts(const std::vector<ReportedRun>& runs, const XAxis& over) {
   std::vector<json> evaluations;
   for (const ReportedRun& run : runs)
@@ -57,12 +60,12 @@ Html score_charts(const std::vector<ReportedRun>& runs, const XAxis& over) {
   for (const ScoreKind& score : kScores) {
     if (score.detail && &over != &kIterations) continue;
     std::vector<Series> series;
-    bool any_x = false;
+    bool has_positive_x = false;  // false if, for example, no run has sent any bytes
     for (size_t i = 0; i < runs.size(); ++i) {
       series.push_back({runs[i].label, curve(runs[i].record, "evaluation", score.key, over.key), static_cast<int>(i)});
-      for (const auto& point : series.back().points) any_x |= point.first > 0;
+      for (const auto& point : series.back().points) has_positive_x |= point.first > 0;
     }
-    if (!any_x) continue;
+    if (!has_positive_x) continue;
     figures += line_chart(
         series, {.title = score.title, .note = score.note_with(features), .x_title = over.title, .bytes = over.bytes});
   }
@@ -72,19 +75,24 @@ Html score_charts(const std::vector<ReportedRun>& runs, const XAxis& over) {
 /// Returns the title of each metric in the runs' log lines, by its key.
 std::map<std::string, std::string> logged_metrics(const std::vector<ReportedRun>& runs) {
   constexpr size_t kMaxCharts = 50;
-  const std::set<std::string> others{"iteration", "seconds_training", "iterations_per_second", "seconds_simulated"};
+  const std::set<std::string> not_plotted{"iteration", "seconds_training", "iterations_per_second",
+                                          "seconds_simulated"};
+  const auto title_of = [](const std::string& key) -> std::string {
+    if (key == kDiscriminatorLoss) return "Discriminator loss";
+    if (key == kGeneratorLoss) return "Generator loss";
+    return key;
+  };
   std::map<std::string, std::string> titles;
   for (const ReportedRun& run : runs)
     for (const json& line : run.record.metrics)
-      for (const auto& [key, value] : line.items())
-        if (value.is_number() && !others.contains(key) && line.value("kind", json()) == "log" &&
-            titles.size() < kMaxCharts)
-          titles.emplace(key, key == kDiscriminatorLoss ? "Discriminator loss"
-                              : key == kGeneratorLoss   ? "Generator loss"
-                                                        : key);
+      for (const auto& [key, value] : line.items()) {
+        const bool is_metric = value.is_number() && !not_plotted.contains(key) && line.value("kind", json()) == "log";
+        if (is_metric && titles.size() < kMaxCharts) titles.emplace(key, title_of(key));
+      }
   return titles;
 }
 
+/// Returns a chart for each logged loss or metric, with a line for each run.
 Html loss_charts(const std::vector<ReportedRun>& runs) {
   Html figures;
   for (const auto& [key, title] : logged_metrics(runs)) {
@@ -110,6 +118,7 @@ Html loss_charts(const std::vector<ReportedRun>& runs) {
   return figures;
 }
 
+/// Formats the number `object[key]` for a table, or returns a dash if there is none.
 std::string cell(const json& object, const std::string& key) {
   const json value = object.value(key, json());
   if (value.is_number_integer()) return format_count(value.get<int64_t>());
@@ -129,17 +138,17 @@ std::string best_generator(const json& summary) {
   for (const ScoreKind& score : kScores)
     if (!score.detail && scores.contains(score.key))
       text += fmt::format("{} {} {}", text.empty() ? "" : ",", score.title, score_cell(scores, score.key));
-  return text.empty()
-             ? ""
-             : fmt::format(
-                   " The best generator (selected on the training split) is from iteration {}; on fresh samples:{}.",
-                   cell(best, "iteration"), text);
+  if (text.empty()) return "";
+  return fmt::format(" The best generator (selected on the training split) is from iteration {}; on fresh samples:{}.",
+                     cell(best, "iteration"), text);
 }
 
 /// Returns the latest state of a run in the format of summary.json, plus "bytes". During training, summary.json dates
 /// from the last checkpoint, so a newer evaluation (or, before the first evaluation, a newer log line) overrides it.
 json latest_summary(const RunRecord& run) {
-  json summary = json::object(), line = json::object(), evaluation;
+  json summary = json::object();
+  json line = json::object();  // the latest value of every field in metrics.jsonl
+  json evaluation;             // `line` as it was at the last evaluation
   if (run.summary) {
     summary = *run.summary;
     summary["bytes"] = total_bytes(summary);
@@ -211,9 +220,9 @@ Html scoring_note(const ReportedRun& run) {
 /// Returns the notes below result_table(): why the scores cannot be compared, and each run's failure and scoring.
 Html result_notes(const std::vector<ReportedRun>& runs) {
   Html notes;
-  std::vector<json> all;
-  for (const ReportedRun& run : runs) all.push_back(last_scores(run));
-  if (const std::string reason = why_incomparable(all); !reason.empty())
+  std::vector<json> scores;
+  for (const ReportedRun& run : runs) scores.push_back(last_scores(run));
+  if (const std::string reason = why_incomparable(scores); !reason.empty())
     notes += html("<p class=bad>{}.</p>\n", reason);
   for (const ReportedRun& run : runs) {
     if (!run.record.failure.empty()) notes += html("<p class=bad>{}.</p>\n", run.record.failure);
@@ -232,6 +241,8 @@ Html result_table(const std::vector<ReportedRun>& runs) {
   return html_table(rows) + result_notes(runs);
 }
 
+/// Embeds the PNG file `path` as a figure with the CSS class `kind`. The file is named after its iteration, with
+/// leading zeros, and the caption shows that number.
 Html image(const std::string& path, const char* kind) {
   const std::string stem = std::filesystem::path(path).stem().string();
   const size_t digit = std::min(stem.find_first_not_of('0'), stem.size() - 1);
@@ -241,6 +252,7 @@ Html image(const std::string& path, const char* kind) {
       kind, stem.substr(digit), base64(read_text(path)));
 }
 
+/// Shows a run's last grid of samples, and a strip of up to six earlier grids at even intervals.
 Html images(const ReportedRun& run) {
   const auto& samples = run.record.samples;
   if (samples.empty()) return {};
@@ -254,6 +266,7 @@ Html images(const ReportedRun& run) {
               image(samples.back(), "last"), strip);
 }
 
+/// Returns a table of the settings that differ between `runs`, with a column for each run.
 Html settings_table(const std::vector<ReportedRun>& runs) {
   std::vector<json> settings;
   for (const ReportedRun& run : runs) settings.push_back(run.settings);
@@ -268,11 +281,13 @@ Html settings_table(const std::vector<ReportedRun>& runs) {
   return html_table(rows);
 }
 
+/// Returns a table that compares the bytes that a run has sent with those that `agon plan` predicts, for each kind of
+/// message.
 Html traffic(const ReportedRun& run) {
-  const json comm_stats = run.record.summary ? run.record.summary->value("traffic", json::object()) : json::object();
+  const json measured = run.record.summary ? run.record.summary->value("traffic", json::object()) : json::object();
   const json planned = run.plan.is_object() ? run.plan["traffic"]["total"] : json::object();
   std::set<std::string> kinds;
-  for (const json* side : {&comm_stats, &planned})
+  for (const json* side : {&measured, &planned})
     for (const auto& [kind, entry] : side->items()) kinds.insert(kind);
   Html heading = html("<h3>{}</h3>\n", run.label);
   if (!run.plan_note.empty()) heading += html("<p>No plan: {}</p>\n", run.plan_note);
@@ -282,20 +297,24 @@ Html traffic(const ReportedRun& run) {
                 ? html("<p>The run has not finished yet; its traffic appears once it writes summary.json.</p>\n")
                 : html("<p>{}.</p>\n", run.record.failure));
   if (kinds.empty()) return heading + html("<p>Nothing was sent.</p>\n");
+  const auto compare_with_plan = [&](int64_t bytes, int64_t expected) {
+    if (!run.plan.is_object()) return Html();
+    if (run.plan.contains("estimated")) return html("estimate");
+    return bytes == expected ? html("<span class=good>equal</span>") : html("<span class=bad>differs</span>");
+  };
   Html rows = html("<tr><th>messages<th>count<th>bytes<th><th>planned bytes<th>\n");
   for (const std::string& kind : kinds) {
-    const json made = comm_stats.value(kind, json::object()), plan = planned.value(kind, json::object());
-    const auto bytes = made.value("bytes", int64_t{0}), expected = plan.value("bytes", int64_t{0});
-    rows += html_row(kind, format_count(made.value("messages", int64_t{0})), format_count(bytes),
+    const json sent = measured.value(kind, json::object());
+    const json plan = planned.value(kind, json::object());
+    const auto bytes = sent.value("bytes", int64_t{0}), expected = plan.value("bytes", int64_t{0});
+    rows += html_row(kind, format_count(sent.value("messages", int64_t{0})), format_count(bytes),
                      format_bytes(static_cast<double>(bytes)), run.plan.is_object() ? format_count(expected) : "–",
-                     !run.plan.is_object()            ? Html()
-                     : run.plan.contains("estimated") ? html("estimate")
-                     : bytes == expected              ? html("<span class=good>equal</span>")
-                                                      : html("<span class=bad>differs</span>"));
+                     compare_with_plan(bytes, expected));
   }
   return heading + html_table(rows);
 }
 
+/// Returns a table with the rows `texts`, or nothing if there are none. With `has_header`, the first row is its header.
 Html text_table(const std::vector<std::vector<std::string>>& texts, bool has_header) {
   Html rows;
   for (const auto& row : texts) {
@@ -307,7 +326,7 @@ Html text_table(const std::vector<std::vector<std::string>>& texts, bool has_hea
   return rows.empty() ? rows : html_table(rows);
 }
 
-/// Returns the state of a server or a site, and the sites and classes of any run.
+/// Returns tables from a run's status.json: its sites and classes, and for `agon serve` and `agon join` also its state.
 Html status_tables(const ReportedRun& run) {
   if (!run.status) return {};
   Html body = text_table(run.status->site_rows(), /*has_header=*/true);
@@ -319,7 +338,7 @@ Html status_tables(const ReportedRun& run) {
 
 /// Returns the worker of an event, with the name of its site if it has one.
 std::string worker_cell(const ReportedRun& run, int64_t worker) {
-  int64_t end = 0;
+  int64_t end = 0;  // Workers are numbered consecutively, site by site.
   for (size_t i = 0; run.status && i < run.status->sites.size(); ++i) {
     const app::SiteStatus& site = run.status->sites[i];
     end += site.workers;
@@ -328,6 +347,7 @@ std::string worker_cell(const ReportedRun& run, int64_t worker) {
   return std::to_string(worker);
 }
 
+/// Returns a table of a run's events, such as failed workers, or nothing if there were none.
 Html events(const ReportedRun& run) {
   Html rows;
   for (const json& line : run.record.metrics)
@@ -355,13 +375,13 @@ DataShape training_shape(const std::string& path, const Settings& settings, Shap
   const std::string data = app::data_cache_key(settings);
   try {
     if (!shapes.contains(data)) shapes[data] = app::data_shape(settings, frontend);
-  } catch (const Error& error) {  // Its advice names flags of agon train.
+  } catch (const Error& error) {  // Replace the message, whose advice applies only to agon train.
     fail(error.code(), "a plan needs the data that config.toml names, which are missing or cannot be read");
   }
   return shapes[data];
 }
 
-/// Returns a site, or a server that has not trained yet.
+/// Describes a folder that has a status but no metrics: that of a site, or of a server that has not trained yet.
 ReportedRun run_without_metrics(const std::string& path, const app::RunStatus& status) {
   const std::filesystem::path folder = std::filesystem::canonical(path);
   ReportedRun run{.settings = json::object(), .status = status, .has_metrics = false};
@@ -372,6 +392,8 @@ ReportedRun run_without_metrics(const std::string& path, const app::RunStatus& s
   return run;
 }
 
+/// Reads the run folder at `path`, and plans its run so that the report can compare measured and predicted traffic. If
+/// planning fails, the reason is stored in plan_note.
 ReportedRun load_reported_run(const std::string& path, ShapeCache& shapes, const app::Frontend& frontend) {
   const auto has = [&](const char* name) { return Folder(path).has(name); };
   if (!has("metrics.jsonl") && (has(kStatusFile) || has("consent")))
@@ -390,10 +412,11 @@ ReportedRun load_reported_run(const std::string& path, ShapeCache& shapes, const
         fmt::format("run.iterations={}", std::max<int64_t>(1, run.record.summary->value("iterations", int64_t{1}))));
   run.settings = app::recorded_settings(path);
   try {
-    // world.crash_every = "auto" depends on run.iterations, so override that key only for an interrupted run.
-    const bool whole = !run.record.summary || !run.record.summary->value("interrupted", false);
+    // For an interrupted run, plan only the completed iterations. Leave run.iterations alone otherwise, because
+    // world.crash_every = "auto" depends on it.
+    const bool plans_whole_run = !run.record.summary || !run.record.summary->value("interrupted", false);
     const Settings settings =
-        app::settings_of_run(path, whole ? std::vector<std::string>{} : completed_iterations, frontend);
+        app::settings_of_run(path, plans_whole_run ? std::vector<std::string>{} : completed_iterations, frontend);
     run.plan = plan(settings, training_shape(path, settings, shapes, frontend));
   } catch (const Error& error) {
     run.plan_note = error.what();
@@ -409,13 +432,15 @@ std::vector<ReportedRun> read_runs(const std::vector<std::string>& paths, const 
   std::set<std::string> labels;
   for (const std::string& path : paths) {
     runs.push_back(load_reported_run(path, shapes, frontend));
-    if (!labels.insert(runs.back().label).second) labels.insert(runs.back().label = path);
+    std::string& label = runs.back().label;
+    if (labels.contains(label)) label = path;  // Two runs have the same name.
+    labels.insert(label);
   }
   return runs;
 }
 
 std::vector<std::pair<std::string, std::vector<std::string>>> differing_settings(const std::vector<json>& settings) {
-  std::map<std::string, std::vector<std::string>> rows;
+  std::map<std::string, std::vector<std::string>> rows;  // each key's value in every run
   for (size_t i = 0; i < settings.size(); ++i)
     for (const auto& [section, keys] : settings[i].items())
       for (const auto& [name, value] : keys.items()) {

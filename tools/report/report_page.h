@@ -22,7 +22,7 @@ struct ReportedRun {
   nlohmann::json plan;                   ///< Result of plan() for the completed iterations; null if planning failed.
   std::string plan_note;                 ///< Error message if planning failed.
   std::optional<app::RunStatus> status;  ///< Empty without a readable status.json.
-  bool has_metrics = true;  ///< False for a site, and for a server that has not trained yet. They have only a status.
+  bool has_metrics = true;  ///< False for a site, or a server that has not trained yet: both have only a status.
 };
 
 /// Reads the run folders at `paths`, and plans their runs. Throws Error(kData) if one is not a run folder.

@@ -26,7 +26,8 @@ extern "C" void on_crash(int) {
   _exit(static_cast<int>(ErrorCode::kRun));
 }
 
-/// Prints the result of `run` for each of the `checks`. Throws Error(kRun) if one has failed.
+/// Runs the conformance `checks` of the algorithm `name`, and prints ok or FAILED for each. `run` executes one check,
+/// and returns what was violated, or "" if it passed. Throws Error(kRun) if any check has failed.
 void run_checks(const std::string& name, const std::vector<ConformanceCheck>& checks,
                 const std::function<std::string(const ConformanceCheck&)>& run) {
   for (const int signal : {SIGSEGV, SIGBUS, SIGFPE, SIGABRT}) std::signal(signal, on_crash);
@@ -37,7 +38,7 @@ void run_checks(const std::string& name, const std::vector<ConformanceCheck>& ch
         "workers, which can be 0\n",
         requirement.description);
     const std::string violation = run(requirement);
-    failed += !violation.empty();
+    if (!violation.empty()) ++failed;
     print_stdout("{}  {}{}{}\n", violation.empty() ? "ok    " : "FAILED", requirement.description,
                  violation.empty() ? "" : ": ", violation);
     std::fflush(stdout);
@@ -49,16 +50,17 @@ void run_checks(const std::string& name, const std::vector<ConformanceCheck>& ch
 void check_algorithm(const std::string& name, std::vector<std::string> assignments) {
   assignments.insert(assignments.begin(), "algorithm.name=" + name);
   resolve_settings("", "agon check", assignments);  // Fail early on an unknown algorithm or key.
-  run_checks(name, conformance_checks(), [&](const ConformanceCheck& one) { return one.check(assignments); });
+  run_checks(name, conformance_checks(), [&](const ConformanceCheck& test) { return test.check(assignments); });
 }
 
+/// Runs the conformance tests that apply to a user's own training program (see run_program()), with three workers.
 void check_main_program(SettingsArguments arguments) {
   arguments.assignments.insert(arguments.assignments.begin(), "world.workers=3");
   const std::pair<Settings, DataSource> run = settings_and_data(arguments, terminal());
   std::vector<ConformanceCheck> checks = conformance_checks();
-  std::erase_if(checks, [](const ConformanceCheck& one) { return !one.run_program; });
+  std::erase_if(checks, [](const ConformanceCheck& test) { return !test.run_program; });
   run_checks(main_program()->name, checks,
-             [&](const ConformanceCheck& one) { return one.check_program(run.first, run.second); });
+             [&](const ConformanceCheck& test) { return test.check_program(run.first, run.second); });
 }
 
 void add_check_of_program(CLI::App& program) {
@@ -70,6 +72,7 @@ void add_check_of_program(CLI::App& program) {
   command->callback([arguments] { check_main_program(*arguments); });
 }
 
+/// Adds `agon check`. In a user's own training program, the command tests that program instead of a named algorithm.
 void add_check(CLI::App& program) {
   if (main_program()) return add_check_of_program(program);
   struct Arguments {

@@ -19,10 +19,10 @@ namespace {
 
 struct Command {
   std::string name;
-  std::optional<Part> part = {};  // empty in the core
+  std::optional<Part> part = {};  // the optional build component that has the command; empty if it is always built
 };
 
-/// Describes a section of `agon --help`. One without a title is hidden.
+/// Describes a section of `agon --help`. The commands of a section without a title are hidden.
 struct CommandGroup {
   std::string title;
   std::vector<Command> commands;
@@ -71,13 +71,13 @@ std::string parse_error_message(const CLI::App& program, const CLI::ParseError& 
   std::string path;
   const CLI::App& command = chosen_command(program, path);
   const std::vector<std::string> commands = command_names(command);
-  const auto extra =
+  const auto unparsed =
       dynamic_cast<const CLI::ExtrasError*>(&error) ? program.remaining(true) : std::vector<std::string>{};
-  if (std::ranges::any_of(extra, [](const std::string& word) { return word.starts_with("--summaries"); }))
+  if (std::ranges::any_of(unparsed, [](const std::string& word) { return word.starts_with("--summaries"); }))
     fail_without_privacy("--summaries");
   const auto flag =
-      std::find_if(extra.begin(), extra.end(), [](const std::string& word) { return word.rfind('-', 0) == 0; });
-  if (flag != extra.end()) {
+      std::find_if(unparsed.begin(), unparsed.end(), [](const std::string& word) { return word.rfind('-', 0) == 0; });
+  if (flag != unparsed.end()) {
     std::vector<std::string> known;
     for (const CLI::Option* option : command.get_options())
       for (const std::string& name : option->get_lnames()) known.push_back("--" + name);
@@ -86,31 +86,35 @@ std::string parse_error_message(const CLI::App& program, const CLI::ParseError& 
   }
   if (!commands.empty()) {
     // The unknown subcommand is the first positional argument after the command's name.
-    const auto own = std::find(arguments.begin(), arguments.end(), command.get_name());
-    const auto word = std::find_if(own == arguments.end() ? arguments.begin() : own + 1, arguments.end(),
-                                   [](const std::string& argument) { return argument.rfind('-', 0) != 0; });
+    const auto command_word = std::find(arguments.begin(), arguments.end(), command.get_name());
+    const auto word =
+        std::find_if(command_word == arguments.end() ? arguments.begin() : command_word + 1, arguments.end(),
+                     [](const std::string& argument) { return argument.rfind('-', 0) != 0; });
     if (word == arguments.end()) {
-      const std::string before = own == arguments.end() && !arguments.empty()
-                                     ? fmt::format("{} has no option {} and", path, arguments.front())
-                                     : path;
-      return fmt::format("{} expects a command: {}", before, format_list(commands, "or"));
+      const std::string subject = command_word == arguments.end() && !arguments.empty()
+                                      ? fmt::format("{} has no option {} and", path, arguments.front())
+                                      : path;
+      return fmt::format("{} expects a command: {}", subject, format_list(commands, "or"));
     }
     if (*word == "summarize") fail_without_privacy("agon summarize");
     return fmt::format("{} has no command \"{}\"; did you mean \"{}\"? The commands are {}", path, *word,
                        nearest(*word, commands), format_list(commands));
   }
-  if (!extra.empty())
-    return fmt::format("{} got an unexpected argument \"{}\"; see {} --help", path, extra.front(), path);
+  if (!unparsed.empty())
+    return fmt::format("{} got an unexpected argument \"{}\"; see {} --help", path, unparsed.front(), path);
   if (const auto* mismatch = dynamic_cast<const CLI::ArgumentMismatch*>(&error)) {  // "--seed: 1 required S missing"
     const std::string text = mismatch->what();
     return fmt::format("{}: {} expects a value, got none; see {} --help", path, text.substr(0, text.find(':')), path);
   }
   if (dynamic_cast<const CLI::ConversionError*>(&error)) {  // "Could not convert: --size = nan"
     const std::string text = error.what();
-    const size_t name = text.find(": "), value = text.find(" = ");
-    if (name < value && value != std::string::npos)
-      return fmt::format("{} expects a valid number, got {}; see {} --help", text.substr(name + 2, value - name - 2),
-                         text.substr(value + 3), path);
+    const size_t colon = text.find(": ");
+    const size_t equals = text.find(" = ");
+    if (colon < equals && equals != std::string::npos) {
+      const std::string option = text.substr(colon + 2, equals - colon - 2);
+      const std::string value = text.substr(equals + 3);
+      return fmt::format("{} expects a valid number, got {}; see {} --help", option, value, path);
+    }
   }
   std::string reason = error.what();
   std::replace(reason.begin(), reason.end(), '\n', ' ');
@@ -129,33 +133,36 @@ void configure_options(CLI::App& command) {
       return std::string();
     });
   }
-  for (CLI::App* below : command.get_subcommands([](const CLI::App*) { return true; })) configure_options(*below);
+  for (CLI::App* subcommand : command.get_subcommands([](const CLI::App*) { return true; }))
+    configure_options(*subcommand);
 }
 
 /// Rewrites `--set a.b=1 c.d=2` as `--set a.b=1 --set c.d=2`, and likewise for --plugin. CLI11 takes only one value per
 /// occurrence, because a positional argument may follow.
 std::vector<std::string> with_options_repeated(const std::vector<std::string>& words) {
   const auto is_value = [](const std::string& option, const std::string& word) {
+    if (option == "--plugin") return word.ends_with(".so");
+    // An assignment looks like section.key=value. A slash before the equals sign makes the word a path.
     const size_t equals = word.find('=');
-    return option == "--plugin" ? word.ends_with(".so")
-                                : equals != word.npos && word.find('.') < equals && word.find('/') > equals;
+    return equals != word.npos && word.find('.') < equals && word.find('/') > equals;
   };
-  std::vector<std::string> all;
+  std::vector<std::string> rewritten;
   std::string option;  // The option that may receive more values.
   for (const std::string& word : words) {
-    const bool has_value = !all.empty() && all.back() != option;
+    const bool has_first_value = !rewritten.empty() && rewritten.back() != option;
     if (const std::string name = word.substr(0, word.find('=')); name == "--set" || name == "--plugin")
       option = name;
-    else if (has_value && !option.empty() && is_value(option, word))
-      all.push_back(option);
-    else if (has_value)
+    else if (has_first_value && !option.empty() && is_value(option, word))
+      rewritten.push_back(option);
+    else if (has_first_value)
       option.clear();
-    all.push_back(word);
+    rewritten.push_back(word);
   }
-  return all;
+  return rewritten;
 }
 
-/// Replaces what the help says about presets and the built-in algorithms with what applies to a program of this `kind`.
+/// Adapts the help texts to a user's own training program (see run_program()), which `kind` describes. Removes the
+/// mentions of presets and the examples, and lists the program's own keys.
 void describe_program(CLI::App& program, const AlgorithmKind& kind) {
   program.description(kind.description);
   for (CLI::App* command : program.get_subcommands([](const CLI::App*) { return true; })) {
@@ -176,6 +183,7 @@ void describe_program(CLI::App& program, const AlgorithmKind& kind) {
                              program_name()));
 }
 
+/// Adds the commands of kGroups to `program`, along with the top-level help.
 void add_commands(CLI::App& program) {
   program.name(program_name());
   program.description(
@@ -199,6 +207,7 @@ void add_commands(CLI::App& program) {
         program.get_subcommand(command.name)->group(group.title);
         continue;
       }
+      // This build lacks the command. A hidden stand-in accepts any arguments, and says which part is missing.
       has_all_parts = false;
       CLI::App* absent = program.add_subcommand(command.name)->group("")->prefix_command();
       absent->set_help_flag();

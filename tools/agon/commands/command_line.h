@@ -6,8 +6,8 @@
 
 namespace agon::cli {
 
-/// Runs the command that `words` give, such as {"train", "--data", "ring"}, and returns its exit code. Throws Error if
-/// they are invalid or the command fails.
+/// Runs the command line `words`, such as {"train", "--data", "ring"}, and returns its exit code. Throws Error if the
+/// arguments are invalid or the command fails.
 int run_command(const std::vector<std::string>& words);
 
 /// Implements main(): sets up the process, calls run_command(), and turns errors into exit codes.

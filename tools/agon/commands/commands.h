@@ -13,11 +13,12 @@ class App;
 
 namespace agon::cli {
 
-/// Lists the commands of a binary of run_program().
+/// Lists the commands that a user's own training program offers if its main() calls run_program().
 inline constexpr const char* kCommandsOfPrograms[] = {"train", "launch",       "plan",   "check",  "data",    "serve",
                                                       "join",  "certificates", "status", "report", "compare", "layers"};
 
-/// Registers a command when the program starts. command_line.cpp has its place in `agon --help`.
+/// Registers a command at static initialization. `add` adds the subcommand `name` to the parser. The name must also be
+/// listed in kGroups (command_line.cpp), which determines its place in `agon --help`.
 struct CommandRegistration {
   CommandRegistration(const std::string& name, void (*add)(CLI::App& program));
 };

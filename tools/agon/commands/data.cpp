@@ -34,7 +34,7 @@ void print_files(const std::vector<std::string>& files) {
 
 /// Checks that the packed dataset `destination` and its test split may be written.
 void check_destination(const std::string& destination, const std::string& source = "") {
-  if (!destination.ends_with(".safetensors")) return;  // Writing reports it.
+  if (!destination.ends_with(".safetensors")) return;  // The writer reports a wrong suffix.
   for (const std::string& path : {destination, test_sibling(destination)})
     check_may_replace(path, terminal(), {std::filesystem::is_directory(source) ? "" : source},
                       path == destination ? Packed::kDataset : Packed::kTestSplit);
@@ -66,8 +66,14 @@ void add_convert(CLI::App& data) {
       "  agon data convert ct-scans/ ct.safetensors --size 128 --window -1000:400\n"
       "  agon data convert celeba img_align_celeba/ celeba.safetensors --size 64");
   command->callback([arguments] {
-    std::string kind = arguments->kind, source = arguments->source, destination = arguments->destination;
-    if (destination.empty()) destination = std::exchange(source, std::exchange(kind, ""));  // KIND was left out.
+    std::string kind = arguments->kind;
+    std::string source = arguments->source;
+    std::string destination = arguments->destination;
+    if (destination.empty()) {  // KIND was left out, so the parser has stored SRC and DST one position early.
+      destination = source;
+      source = kind;
+      kind.clear();
+    }
     if (!destination.ends_with(".safetensors"))
       fail(ErrorCode::kUsage, "agon data convert expects [KIND] SRC DST, where DST ends in .safetensors; got {}",
            destination.empty() ? "no DST" : destination);
@@ -107,8 +113,9 @@ void add_index(CLI::App& data) {
   command->callback([arguments] {
     if (!arguments->out.ends_with(".csv"))
       fail(ErrorCode::kUsage, "--out is {}, expected a name that ends in .csv", arguments->out);
-    std::error_code ignored;
-    if (!terminal().force && std::filesystem::file_size(arguments->out, ignored) > 0 && !ignored)
+    std::error_code error;
+    const auto has_contents = [&] { return std::filesystem::file_size(arguments->out, error) > 0 && !error; };
+    if (!terminal().force && has_contents())
       fail(ErrorCode::kUsage, "{} exists, and may hold corrections; choose another path, or pass --force to replace it",
            arguments->out);
     print_stdout("{}", write_index(arguments->source, arguments->out, data_options(arguments->assignments)));
@@ -219,10 +226,12 @@ void add_split(CLI::App& data) {
       "  agon data split scans/ sites/ --labels scans.csv:diagnosis --site-column hospital\n"
       "  agon data split mnist/ --preview --workers 10 --partition dirichlet --alpha 0.1");
   command->callback([arguments, command] {
-    if (arguments->folder.empty() != arguments->preview)
+    const bool has_folder = !arguments->folder.empty();
+    if (has_folder == arguments->preview)
       fail(ErrorCode::kUsage, "agon data split expects either a folder to write to or --preview, {}",
            arguments->preview ? "and got both" : "and got neither");
     const ReadOptions options = data_options(arguments->assignments);
+    // Check the existing files that the split could replace: worker-*, or any file if they are named after sites.
     std::error_code missing;
     for (const auto& file : std::filesystem::directory_iterator(arguments->folder, missing))
       if (!options.site_column.empty() || file.path().filename().string().starts_with("worker-"))

@@ -39,8 +39,8 @@ constexpr int kMaxRanks = 4096;  // on one machine
 
 struct LaunchArguments {
   int ranks = 0;
-  std::vector<std::string> words;
-  std::string over = "mpi";
+  std::vector<std::string> words;  // the command line after --
+  std::string over = "mpi";        // the communication backend: "mpi" or "grpc"
 };
 
 using Environment = std::vector<std::pair<std::string, std::string>>;
@@ -74,7 +74,8 @@ void signal_children(int signal) {
     if (child > 0) kill(child, signal);
 }
 
-/// Handles Ctrl-Z: suspends and resumes all processes together. The kernel ignores SIGTSTP in orphaned process groups.
+/// Handles Ctrl-Z: suspends the children and the launcher, and resumes the children when the launcher continues. In an
+/// orphaned process group, the kernel ignores SIGTSTP, so the launcher continues at once.
 void suspend_all(int) {
   signal_children(SIGTSTP);
   std::signal(SIGTSTP, SIG_DFL);
@@ -91,19 +92,21 @@ void suspend_all(int) {
   signal_children(SIGCONT);
 }
 
-/// Starts a child with its stderr on `errors`. It gets its own process group, so Ctrl-C reaches only the launcher.
-void spawn_child(std::vector<std::string> words, const Environment& variables, int errors) {
-  std::vector<char*> pointers;
-  for (std::string& word : words) pointers.push_back(word.data());
-  pointers.push_back(nullptr);
-  const pid_t launcher = getpid(), child = fork();
+/// Starts the command line `words` with the environment `variables`, and redirects its stderr to `stderr_fd`. The child
+/// gets its own process group, so that Ctrl-C reaches only the launcher.
+void spawn_child(std::vector<std::string> words, const Environment& variables, int stderr_fd) {
+  std::vector<char*> argv;
+  for (std::string& word : words) argv.push_back(word.data());
+  argv.push_back(nullptr);
+  const pid_t launcher = getpid();
+  const pid_t child = fork();
   if (child == 0) {
     prctl(PR_SET_PDEATHSIG, SIGTERM);                                     // terminate with the launcher
-    if (getppid() != launcher) _exit(static_cast<int>(ErrorCode::kRun));  // it died before prctl()
+    if (getppid() != launcher) _exit(static_cast<int>(ErrorCode::kRun));  // the launcher died before prctl()
     setpgid(0, 0);
-    dup2(errors, STDERR_FILENO);
+    dup2(stderr_fd, STDERR_FILENO);
     for (const auto& [name, value] : variables) setenv(name.c_str(), value.c_str(), /*overwrite=*/1);
-    execvp(pointers[0], pointers.data());
+    execvp(argv[0], argv.data());
     print_stderr("agon: cannot start {}: {}; install Open MPI (openmpi-bin), or launch with --over grpc\n", words[0],
                  std::strerror(errno));
     _exit(static_cast<int>(ErrorCode::kUsage));
@@ -147,23 +150,28 @@ class StderrFilter {
   std::string line_;
 };
 
-/// Waits for all children and returns the first child's exit code, or -1. The first stop signal is only forwarded.
-/// After a second one, or once the run has reported its exit code, children that do not exit promptly are killed.
-int wait_for_children(int status, bool by_mpirun, StderrFilter& errors) {
+/// Waits for all children, and returns the exit code of the first child, or -1 if a signal has killed it.
+/// The run reports its own exit code by writing to the file `status_fd`. A first stop signal is only forwarded, so that
+/// the run can save a checkpoint. After a second one, or once the run has reported its exit code, the children get one
+/// second to exit before they are terminated.
+int wait_for_children(int status_fd, bool by_mpirun, StderrFilter& errors) {
   const auto forward = [](int signal) {  // as SIGUSR1: on other signals mpirun kills all ranks within a second
     if (stops.record_signal(signal)) signal_children(SIGUSR1);
   };
-  for (int signal : {SIGTERM, SIGINT, SIGHUP, SIGUSR1, SIGTSTP})
-    if (std::signal(signal, signal == SIGTSTP ? suspend_all : +forward) == SIG_IGN)
-      std::signal(signal, SIG_IGN);  // nohup
+  for (int signal : {SIGTERM, SIGINT, SIGHUP, SIGUSR1, SIGTSTP}) {
+    const auto previous_handler = std::signal(signal, signal == SIGTSTP ? suspend_all : +forward);
+    if (previous_handler == SIG_IGN) std::signal(signal, SIG_IGN);  // Keep it ignored, as under nohup.
+  }
   using namespace std::chrono_literals;
   const pid_t first = children.front();
   int exit_code = -1;
-  auto running = 0ms, waited = 0ms, terminating_for = 0ms;
-  for (size_t left = children.size(); left > 0;) {
+  auto time_before_stop = 0ms;
+  auto grace_used = 0ms;
+  auto terminating_for = 0ms;
+  for (size_t remaining = children.size(); remaining > 0;) {
     siginfo_t ended{};  // WNOWAIT reserves the PID until it is removed from `children`
     if (waitid(P_ALL, 0, &ended, WEXITED | WNOHANG | WNOWAIT) == 0 && ended.si_pid > 0) {
-      --left;
+      --remaining;
       std::replace(children.begin(), children.end(), ended.si_pid, 0);
       waitpid(ended.si_pid, nullptr, 0);
       if (ended.si_pid == first && ended.si_code == CLD_EXITED) exit_code = ended.si_status;
@@ -172,18 +180,22 @@ int wait_for_children(int status, bool by_mpirun, StderrFilter& errors) {
     errors.forward();
     std::this_thread::sleep_for(10ms);
     struct stat file {};
-    const bool over = fstat(status, &file) == 0 && file.st_size > 0;
-    if (stops.count() == 0) running += 10ms;
+    const bool has_reported = fstat(status_fd, &file) == 0 && file.st_size > 0;
+    if (stops.count() == 0) time_before_stop += 10ms;
     const bool signal_may_be_lost =
-        by_mpirun && stops.count() > 0 && running < 3s;  // mpirun drops signals during startup
-    if (over || stops.count() > 1)
-      waited += 60ms;
+        by_mpirun && stops.count() > 0 && time_before_stop < 3s;  // mpirun drops signals during startup
+    // The grace period is 6 s if mpirun may have lost the signal. It runs six times as fast if no work is left to save.
+    if (has_reported || stops.count() > 1)
+      grace_used += 60ms;
     else if (signal_may_be_lost)
-      waited += 10ms;
-    if (waited < 6s) continue;
+      grace_used += 10ms;
+    if (grace_used < 6s) continue;
     // Given one SIGTERM and enough time, mpirun cleans up its ranks and temporary folders.
-    const auto elapsed = std::exchange(terminating_for, terminating_for + 10ms);
-    if (!by_mpirun || elapsed == 0ms || elapsed > 12s) signal_children(by_mpirun && elapsed == 0ms ? SIGTERM : SIGKILL);
+    if (by_mpirun && terminating_for == 0ms)
+      signal_children(SIGTERM);
+    else if (!by_mpirun || terminating_for > 12s)
+      signal_children(SIGKILL);
+    terminating_for += 10ms;
   }
   return exit_code;
 }
@@ -200,7 +212,8 @@ void remove_mpirun_session(pid_t mpirun) {
 
 /// Returns a free port. The socket stays bound, so that the kernel does not hand the port to another program.
 int reserve_port() {
-  const int yes = 1, socket_fd = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
+  const int yes = 1;
+  const int socket_fd = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
   sockaddr_in address{};
   socklen_t length = sizeof(address);
   address.sin_family = AF_INET;
@@ -229,7 +242,8 @@ std::vector<std::string> rank_command(const std::vector<std::string>& words, boo
     if (!std::filesystem::exists(line[0]))
       fail(ErrorCode::kUsage, "there is no {}; build it: cmake --build build --target agon_bench", line[0]);
   }
-  line.insert(line.end(), words.begin() + is_bench, words.end());
+  const int skipped_words = is_bench ? 1 : 0;  // agon-bench does not take the word "bench".
+  line.insert(line.end(), words.begin() + skipped_words, words.end());
   return line;
 }
 
@@ -252,7 +266,7 @@ ChildPlan plan_mpirun(const std::vector<std::string>& command, int ranks, const 
   for (auto& [name, value] : variables)  // the user's values take precedence
     if (const char* set = std::getenv(name.c_str())) value = set;
   try {
-    rendezvous_plugin();
+    rendezvous_plugin();  // Throws if the gRPC plugin, which fault tolerance needs, cannot be loaded.
     line.insert(line.begin() + 1, "--enable-recovery");
     variables.insert(variables.end(), rendezvous.begin(), rendezvous.end());
     variables.emplace_back("OMPI_MCA_orte_enable_recovery", "1");  // Open MPI 5 does not set it
@@ -265,7 +279,7 @@ ChildPlan plan_mpirun(const std::vector<std::string>& command, int ranks, const 
   return plan;
 }
 
-/// Plans a child that runs `command` for each rank.
+/// Plans a launch without MPI: one child for each rank, which runs `command` with the variables that torchrun sets.
 ChildPlan plan_own_ranks(const std::vector<std::string>& command, int ranks, const Environment& rendezvous) {
   ChildPlan plan{.line = command, .variables = {}};
   for (int rank = 0; rank < ranks; ++rank) {
@@ -288,8 +302,9 @@ const char* why_no_exit_code(bool by_mpirun) {
 void launch(const LaunchArguments& arguments) {
   if (arguments.ranks < 1 || arguments.ranks > kMaxRanks)
     fail(ErrorCode::kUsage, "--ranks is {}, expected the number of processes, 1 to {}", arguments.ranks, kMaxRanks);
-  const bool bench = arguments.words.size() > 1 && arguments.words[0] == "bench" && arguments.words[1] == "collectives";
-  if (arguments.words.front() != "train" && !bench)
+  const bool is_bench =
+      arguments.words.size() > 1 && arguments.words[0] == "bench" && arguments.words[1] == "collectives";
+  if (arguments.words.front() != "train" && !is_bench)
     fail(ErrorCode::kUsage,
          "expected \"train\" after --, got \"{}\"; only agon train and \"bench collectives\" can run in several "
          "processes",
@@ -297,28 +312,32 @@ void launch(const LaunchArguments& arguments) {
   const bool by_mpirun = arguments.over == "mpi";
   if (!by_mpirun && arguments.over != "grpc")
     fail(ErrorCode::kUsage, "--over is \"{}\", expected mpi or grpc", arguments.over);
-  const std::vector<std::string> command = rank_command(arguments.words, bench);
+  const std::vector<std::string> command = rank_command(arguments.words, is_bench);
   const Environment rendezvous = rendezvous_environment();
   const ChildPlan plan = by_mpirun ? plan_mpirun(command, arguments.ranks, rendezvous)
                                    : plan_own_ranks(command, arguments.ranks, rendezvous);
   // mpirun --enable-recovery always exits with 0, so the run reports its exit code through an in-memory file.
-  const int status = memfd_create("agon-launch", MFD_CLOEXEC);
-  if (status < 0) fail(ErrorCode::kRun, "cannot create the in-memory status file: {}", std::strerror(errno));
-  setenv(kLaunchStatus, fmt::format("/proc/{}/fd/{}", getpid(), status).c_str(), /*overwrite=*/1);
+  const int status_fd = memfd_create("agon-launch", MFD_CLOEXEC);
+  if (status_fd < 0) fail(ErrorCode::kRun, "cannot create the in-memory status file: {}", std::strerror(errno));
+  setenv(kLaunchStatus, fmt::format("/proc/{}/fd/{}", getpid(), status_fd).c_str(), /*overwrite=*/1);
 
   std::signal(SIGPIPE, SIG_IGN);  // inherited by the ranks: a closed output pipe must not end the run
   int exit_code = -1;
   {
     StderrFilter errors;
-    for (const Environment& some : plan.variables)
-      spawn_child(plan.line, some, by_mpirun ? errors.write_fd() : STDERR_FILENO);
+    for (const Environment& variables : plan.variables)
+      spawn_child(plan.line, variables, by_mpirun ? errors.write_fd() : STDERR_FILENO);
     const pid_t mpirun = children.front();
-    exit_code = wait_for_children(status, by_mpirun, errors);
+    exit_code = wait_for_children(status_fd, by_mpirun, errors);
     if (by_mpirun) remove_mpirun_session(mpirun);
   }
   char code[16] = "";
-  if (pread(status, code, sizeof(code) - 1, 0) > 0)  // The ranks have seen only SIGUSR1.
-    std::_Exit(std::atoi(code) > 128 && stops.count() > 0 ? stops.exit_code() : std::atoi(code));
+  if (pread(status_fd, code, sizeof(code) - 1, 0) > 0) {
+    const int reported = std::atoi(code);
+    // Every stop signal reaches the ranks as SIGUSR1, so only the launcher knows the right code 128 + N.
+    const bool was_stopped = reported > 128 && stops.count() > 0;
+    std::_Exit(was_stopped ? stops.exit_code() : reported);
+  }
   if (exit_code == static_cast<int>(ErrorCode::kUsage)) std::_Exit(exit_code);
   fail(ErrorCode::kRun, "the processes exited without a result: {}", why_no_exit_code(by_mpirun));
 }

@@ -50,6 +50,7 @@ Settings::Option run_option(const std::string& key) {
 
 namespace {
 
+/// Prints one line for each layer, and then the possible values of the keys in torch_equivalents().
 void list_layers() {
   for (const auto& [name, kind] : layer_kinds()) print_stdout("{:<25} {}\n", name, kind.description);
   for (const auto& [key, values] : torch_equivalents()) {
@@ -62,7 +63,8 @@ void list_layers() {
   print_stdout("\n`agon layers NAME` describes one of these, with an example and its PyTorch equivalent.\n");
 }
 
-/// Describes all that has this name: "linear" is both a layer and a schedule.
+/// Prints every layer, loss, penalty, optimizer and schedule called `name`. There can be several: "linear" is both a
+/// layer and a schedule. Throws Error(kUsage) if there is none.
 void describe_layer(const std::string& name) {
   std::vector<std::string> names;
   for (const auto& [known, kind] : layer_kinds()) {

@@ -13,7 +13,7 @@ struct TorchEquivalent {
   std::string name;               ///< The value: "wgan-gp".
   std::vector<std::string> keys;  ///< Keys that configure it.
   std::string torch;              ///< Equivalent PyTorch code.
-  std::string description = "";   ///< Empty if that of the key suffices.
+  std::string description = "";   ///< Empty if the description of the key suffices.
 };
 
 /// Describes all values of one key.

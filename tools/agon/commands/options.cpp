@@ -10,7 +10,8 @@
 namespace agon::cli {
 namespace {
 
-/// Adds a flag that stands for the numeric `key`, and is parsed like its value.
+/// Adds a shorthand flag for the numeric setting `key`, such as --seed for run.seed, which stores its value in
+/// `number`. The value goes through Settings, so that the flag accepts the same syntax as --set.
 template <class Number>
 CLI::Option* add_key_option(CLI::App& command, const std::string& key, std::optional<Number>& number,
                             const std::string& description) {
@@ -24,6 +25,22 @@ CLI::Option* add_key_option(CLI::App& command, const std::string& key, std::opti
       number = settings.number(key);
   };
   return command.add_option_function<std::string>("--" + key.substr(key.find('.') + 1), parse, description);
+}
+
+/// Returns true if `key` grants the right to read files outside the dataset's folder.
+bool grants_file_access(const std::string& key) { return key == "data.follow_links" || key == "data.root"; }
+
+/// Returns true if the set of flags `which` has a flag for `key`, which is one of read_keys().
+bool includes_read_key(ReadFlags which, const std::string& key) {
+  const std::set<std::string> for_conditions = {"data.images",        "data.resize", "data.paired",
+                                                "data.skip_bad",      "data.masks",  "data.mask_classes",
+                                                "data.mask_threshold"};
+  if (which == ReadFlags::kRights) return grants_file_access(key);
+  if (which == ReadFlags::kConditions) return grants_file_access(key) || for_conditions.contains(key);
+  if (which == ReadFlags::kLayout)
+    return is_table_key(key) || is_pattern_key(key) || key == "data.skip_bad" || key == "data.follow_links";
+  if (which == ReadFlags::kWithoutTables) return !is_table_key(key);
+  return true;
 }
 
 }  // namespace
@@ -68,25 +85,18 @@ void add_read_options(CLI::App& command, std::vector<std::string>& assignments, 
                                                           {"--depth", "N"},
                                                           {"--paired", "left|right|no"},
                                                           {"--attributes", "COLUMN,..."}};
-  const std::set<std::string> for_conditions = {"data.images",        "data.resize", "data.paired",
-                                                "data.skip_bad",      "data.masks",  "data.mask_classes",
-                                                "data.mask_threshold"};
   for (const Settings::Option& option : read_keys()) {
-    const bool finds_rows = is_table_key(option.key) || is_pattern_key(option.key) || option.key == "data.skip_bad" ||
-                            option.key == "data.follow_links";
-    const bool is_right = option.key == "data.follow_links" || option.key == "data.root";
-    if (which == ReadFlags::kRights && !is_right) continue;
-    if (which == ReadFlags::kConditions && !is_right && !for_conditions.contains(option.key)) continue;
-    if (which == ReadFlags::kLayout ? !finds_rows : which == ReadFlags::kWithoutTables && is_table_key(option.key))
-      continue;
+    if (!includes_read_key(which, option.key)) continue;
+    const bool grants_access = grants_file_access(option.key);
     std::string flag = "--" + option.key.substr(option.key.find('.') + 1);
     std::ranges::replace(flag, '_', '-');
     const std::string help = option.description.substr(0, option.description.size() - 1);  // Without the period.
-    const bool adds_up = is_pattern_key(option.key) || option.key == "data.labels";        // if it is repeated
-    const auto assign = [&assignments, is_right, adds_up, key = option.key](std::string value) {
-      if (adds_up) std::ranges::replace(value, '\n', '|');
+    // If such a flag is repeated, its values are joined with "|". For other flags, the last value wins.
+    const bool accumulates = is_pattern_key(option.key) || option.key == "data.labels";
+    const auto assign = [&assignments, grants_access, accumulates, key = option.key](std::string value) {
+      if (accumulates) std::ranges::replace(value, '\n', '|');
       assignments.push_back(key + "=" + value);
-      if (is_right) terminal().rights.push_back(assignments.back());
+      if (grants_access) terminal().rights.push_back(assignments.back());
     };
     CLI::Option* added = option.value == "false"
                              ? command.add_flag_callback(
@@ -94,7 +104,7 @@ void add_read_options(CLI::App& command, std::vector<std::string>& assignments, 
                              : command.add_option_function<std::string>(flag, assign, help)
                                    ->type_name(value_names.contains(flag) ? value_names.at(flag) : "COLUMN");
     added->group(kReadingGroup)->take_last();  // An error may advise the same command with further flags.
-    if (adds_up) added->multi_option_policy(CLI::MultiOptionPolicy::Join);  // with line breaks
+    if (accumulates) added->multi_option_policy(CLI::MultiOptionPolicy::Join);  // with line breaks
   }
 }
 

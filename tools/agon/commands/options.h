@@ -29,20 +29,20 @@ CLI::Option* add_integer_option(CLI::App& command, const std::string& name, Numb
   return command.add_option_function<std::string>(name, parse, description);
 }
 
-/// Works like the above for an argument whose range the application checks.
+/// Adds an option that stores any integer in `number`. The command that uses the value must check its range.
 template <class Number>
 CLI::Option* add_integer_option(CLI::App& command, const std::string& name, Number& number,
                                 const std::string& description) {
   return add_integer_option(command, name, number, INT64_MIN, description);
 }
 
-/// Calls check_writable() as a validator of CLI11, to which "" means success.
+/// Validates an output path for CLI::Option::check(). Returns "", which means success, or throws like check_writable().
 inline std::string writable(const std::string& path) {
   check_writable(path);
   return "";
 }
 
-/// Adds --json, and returns where parsing stores it.
+/// Adds --json, and returns a flag that parsing sets to true if --json is given.
 inline std::shared_ptr<bool> add_json_flag(CLI::App& command, const std::string& description) {
   const auto as_json = std::make_shared<bool>();
   command.add_flag("--json", *as_json, description);
@@ -65,20 +65,27 @@ inline void add_device_option(CLI::App& command, std::string& device) {
   command.add_option("--device", device, "Device: auto (default), cpu, cuda or cuda:K")->type_name("DEVICE");
 }
 
-/// Adds the flags that allow what a file may only ask for: --plugin and --download.
+/// Adds --plugin and --download. For safety, a settings or model file cannot load a plugin or download an unknown model
+/// by itself: the user must allow that with these flags.
 void add_trust_options(CLI::App& command);
 
-/// Heads the flags of add_read_options() in the help.
+/// Is the heading under which the help lists the flags of add_read_options().
 constexpr const char* kReadingGroup = "Reading the data";
 
-/// Selects all flags, those that choose the rows of an index, those without is_table_key(), those of Frontend::rights,
-/// or these and the ones for SampleArguments::reading.
-enum class ReadFlags { kAll, kLayout, kWithoutTables, kRights, kConditions };
+/// Selects the flags that add_read_options() adds.
+enum class ReadFlags {
+  kAll,            ///< one flag for each of read_keys()
+  kLayout,         ///< the flags that find files and their labels, but not those that change pixels
+  kWithoutTables,  ///< all but the flags about tables; see is_table_key()
+  kRights,         ///< --follow-links and --root, which allow reading files outside the dataset's folder
+  kConditions,     ///< those of kRights, and the flags that say how `agon sample --conditions` reads images
+};
 
 /// Adds one flag for each of read_keys(), such as --size. Parsing appends key=value to `assignments`.
 void add_read_options(CLI::App& command, std::vector<std::string>& assignments, ReadFlags which = ReadFlags::kAll);
 
-/// Adds only the flags that set Frontend::rights, for a command that reads no data but those that a run names.
+/// Adds --follow-links and --root, which set Frontend::rights. Use it for a command that takes no dataset itself, but
+/// may have to open the dataset of a run.
 void add_rights_options(CLI::App& command);
 
 /// Adds the flags that determine a run's settings to `command`. `arguments` must outlive the parsing.

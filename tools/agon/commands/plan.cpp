@@ -28,6 +28,8 @@ std::string traffic_cell(const json& traffic, const std::string& role, const std
                      format_bytes(static_cast<double>(integer(entry, "sent_bytes"))));
 }
 
+/// Prints a table of the bytes that a worker and the server receive and send in `period`, such as "per_iteration", with
+/// one row for each kind of message. Prints nothing if there is no traffic.
 void print_traffic(const json& traffic, const std::string& title, const std::string& period) {
   std::set<std::string> kinds;
   for (const std::string role : {"server", "worker"}) {
@@ -41,9 +43,12 @@ void print_traffic(const json& traffic, const std::string& title, const std::str
                  traffic_cell(traffic, "server", period, kind));
 }
 
+/// Prints the result of plan() as tables of parameters, FLOPs, time, memory and traffic.
 void print_plan(const json& plan, const Settings& settings) {
-  const json &parameters = plan["parameters"], &flops = plan["flops"], &memory = plan["memory"],
-             &traffic = plan["traffic"];
+  const json& parameters = plan["parameters"];
+  const json& flops = plan["flops"];
+  const json& memory = plan["memory"];
+  const json& traffic = plan["traffic"];
   const int64_t iterations = integer(plan, "iterations");
   const int64_t workers = integer(plan, "workers");
   print_stdout("{}, {} worker{}, batch size {}, {} iterations\n", plan.value("algorithm", ""), workers,
@@ -60,10 +65,10 @@ void print_plan(const json& plan, const Settings& settings) {
                  format_bytes(4.0 * static_cast<double>(count)),
                  flops.contains(name) ? format_flops(static_cast<double>(integer(flops, name))) : "");
   }
-  if (const int64_t each = integer(flops, "per_iteration"))
+  if (const int64_t per_iteration = integer(flops, "per_iteration"))
     print_stdout("\ncompute                     {} per iteration, {} in total\n",
-                 format_flops(static_cast<double>(each)),
-                 format_flops(static_cast<double>(each) * static_cast<double>(iterations)));
+                 format_flops(static_cast<double>(per_iteration)),
+                 format_flops(static_cast<double>(per_iteration) * static_cast<double>(iterations)));
 
   print_stdout("training time               about {} on this machine\n",
                format_duration(training_seconds(plan, settings)));
@@ -79,11 +84,12 @@ void print_plan(const json& plan, const Settings& settings) {
       print_stdout("  {:<26}{:>14}\n", titles.contains(name) ? titles.at(name) : name,
                    format_bytes(static_cast<double>(integer(memory, name))));
 
-  const auto same = [&](const std::string& role) {
+  const auto exchange_adds_nothing = [&](const std::string& role) {
     return traffic[role].value("per_iteration", json()) == traffic[role].value("per_exchange", json());
   };
   print_traffic(traffic, "traffic per iteration", "per_iteration");
-  if (!same("worker") || !same("server")) print_traffic(traffic, "with a model exchange", "per_exchange");
+  if (!exchange_adds_nothing("worker") || !exchange_adds_nothing("server"))
+    print_traffic(traffic, "with a model exchange", "per_exchange");
   print_traffic(traffic, "traffic of the whole run", "total");
   print_stdout("\n{:<28}{:>14}{:>17}{:>22}\n", "total over all participants", "", "messages", "bytes");
   for (const auto& [kind, total] : traffic["total"].items())
@@ -109,7 +115,10 @@ void add_plan(CLI::App& program) {
       "  agon plan md-gan-mnist-mlp --set world.workers=50 --json");
   command->callback([arguments, as_json] {
     const PlanResult result = plan_run(*arguments, terminal());
-    *as_json ? print_stdout("{}\n", json_text(result.plan)) : print_plan(result.plan, result.settings);
+    if (*as_json)
+      print_stdout("{}\n", json_text(result.plan));
+    else
+      print_plan(result.plan, result.settings);
   });
 }
 

@@ -1,7 +1,6 @@
 // The main() of `agon` and of run_program(): sets up the process, runs a command from commands/, and turns errors into
 // exit codes (0 success, 2 invalid usage or configuration, 3 invalid or missing data, 4 the run failed, 5 an audit
-// reached
-// --fail-on, 128 + N stopped by signal N).
+// reached --fail-on, 128 + N stopped by signal N).
 #include <fcntl.h>
 #include <sys/prctl.h>
 #include <sys/stat.h>
@@ -34,18 +33,21 @@ namespace agon::cli {
 
 namespace {
 
-/// Returns `doubt` as an error that ends in this command with the advised flags, if the command has them.
+/// Appends a corrected command line to an error about ambiguous data: the current command, with the flags that `doubt`
+/// recommends. Returns the error unchanged if it recommends none, or if this command does not take such flags.
 Error with_command(const DoubtError& doubt) {
   std::vector<std::string> words = terminal().command;
-  if (doubt.flags.empty() || (words[1] != "data" && words[1] != "train" && words[1] != "plan" && words[1] != "join"))
-    return doubt;
+  const auto takes_read_flags = [](const std::string& name) {
+    return name == "data" || name == "train" || name == "plan" || name == "join";
+  };
+  if (doubt.flags.empty() || !takes_read_flags(words[1])) return doubt;
   words.insert(std::ranges::find(words, "--"), doubt.flags.begin(), doubt.flags.end());
   std::string command;
   for (const std::string& word : words) command += " " + shell_quote(word);
   return {doubt.code(), fmt::format("{}\nTo {}, run:\n {}", doubt.problem, doubt.purpose, command)};
 }
 
-/// Returns an error `message` of the engine, which knows no flags, with those that follow its advice.
+/// Rewrites the advice in an error `message` in terms of command-line flags, which the engine does not know.
 std::string with_flags(std::string message) {
   constexpr std::pair<std::string_view, std::string_view> kAdvice[] = {
       {"use the device \"cpu\"", "use --device cpu"},
@@ -89,14 +91,19 @@ bool is_distributed_command(int count, char** values) {
   return command == "train" || std::getenv(kLaunchStatus) || mpi_world_size() > 1;
 }
 
-/// Waits until the logging rank has printed its error, for at most `max`.
+/// Waits until another rank has reported an error in the status file of `agon launch`, but for at most `max`. Without
+/// that file, sleeps for all of `max`.
 void wait_for_root_error(std::chrono::seconds max) {
   using namespace std::chrono_literals;
   const char* path = std::getenv(kLaunchStatus);
   for (auto waited = 0ms; waited < max; waited += 50ms) {
     std::this_thread::sleep_for(50ms);
     struct stat file {};
-    if (path && stat(path, &file) == 0 && file.st_size > 0) return std::this_thread::sleep_for(200ms);  // Let it print.
+    const bool has_reported = path && stat(path, &file) == 0 && file.st_size > 0;
+    if (has_reported) {
+      std::this_thread::sleep_for(200ms);  // Give that rank time to print its message.
+      return;
+    }
   }
 }
 
@@ -107,8 +114,9 @@ int exit_with_error(int exit_code, const std::string& message, bool connected, b
   std::signal(SIGTERM, SIG_DFL);  // Rank 0 may already be terminating this process.
   if (!processes->is_logging_rank()) wait_for_root_error(std::chrono::seconds(all_ranks_failed ? 3 : 10));
   const bool first_to_report = report_exit_code(exit_code);
-  const bool must_print =
-      first_to_report && (!all_ranks_failed || std::getenv(kLaunchStatus));  // Ranks 0 and 1 may be dead.
+  // The logging rank may be dead, so the first rank to report prints too. If all ranks have failed, only the status
+  // file of agon launch can tell which of them is the first.
+  const bool must_print = first_to_report && (!all_ranks_failed || std::getenv(kLaunchStatus));
   if ((connected && processes->is_logging_rank()) || must_print) print_stderr("agon: {}\n", with_flags(message));
   if (processes->size() > 1) processes->abort(exit_code);
   return exit_code;
@@ -128,8 +136,10 @@ extern "C" void on_bus_error(int) {
 int run_process(int count, char** values) {
   // Occupy closed standard descriptors, so that the first files opened do not get their numbers. A closed stdout is
   // opened read-only, so that printing to it still fails.
-  for (const int standard : {0, 1, 2})
-    if (fcntl(standard, F_GETFD) < 0) (void)!open("/dev/null", standard == 1 ? O_RDONLY : O_RDWR);
+  for (const int fd : {STDIN_FILENO, STDOUT_FILENO, STDERR_FILENO}) {
+    const bool is_closed = fcntl(fd, F_GETFD) < 0;
+    if (is_closed) (void)!open("/dev/null", fd == STDOUT_FILENO ? O_RDONLY : O_RDWR);
+  }
   if (std::getenv(kLaunchStatus)) prctl(PR_SET_PDEATHSIG, SIGKILL);  // Even a hung process dies with its launcher.
   std::signal(SIGXFSZ, SIG_IGN);                                     // Report a file size limit as a write error.
   std::signal(SIGBUS, on_bus_error);
@@ -145,9 +155,10 @@ int run_process(int count, char** values) {
     const int code = run_and_print(count, values);
     std::signal(SIGTERM, SIG_IGN);  // A launcher may send it during a slow shutdown.
     if (processes->rank() == 0) report_exit_code(code);
-    const int own = std::getenv(kLaunchStatus) ? 0 : code;  // agon launch has the code, and mpirun would complain.
-    processes->wait_for_root(own);
-    return own;
+    // agon launch reads the code from its status file, and mpirun would print an error for a nonzero exit code.
+    const int process_code = std::getenv(kLaunchStatus) ? 0 : code;
+    processes->wait_for_root(process_code);
+    return process_code;
   } catch (const Evicted& error) {
     print_stderr("agon: {}\n", error.what());
     processes->abort(error.exit_code());

@@ -23,7 +23,8 @@ class StopRequests {
   }
   /// Returns the number of requests so far.
   int count() const { return count_; }
-  /// Returns 128 + the first signal, as shells do. SIGTERM stands for one that another rank has received.
+  /// Returns 128 + the number of the first signal, as shells do. Assumes SIGTERM if this process has received no
+  /// signal, as when the stop request came from another rank.
   int exit_code() const { return 128 + signal_; }
 
  private:

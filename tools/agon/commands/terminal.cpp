@@ -33,7 +33,7 @@ int terminal_columns() {
   return ioctl(STDERR_FILENO, TIOCGWINSZ, &size) == 0 && size.ws_col > 0 ? size.ws_col : 80;
 }
 
-/// Implements Frontend::confirm.
+/// Asks a yes-or-no `question` on the terminal. Returns true without asking if the process is not interactive.
 bool ask_at_terminal(const std::string& question) {
   if (isatty(STDIN_FILENO) != 1 || isatty(STDERR_FILENO) != 1) return true;
   if (const pid_t foreground = tcgetpgrp(STDIN_FILENO); foreground > 0 && foreground != getpgrp())
@@ -49,13 +49,15 @@ bool& is_logging_rank() {
 }
 
 StopRequests& requests() {
-  static StopRequests all;
-  return all;
+  static StopRequests instance;
+  return instance;
 }
 
+/// Handles a stop signal. The first request asks training to stop with a checkpoint, and the second exits at once.
 extern "C" void on_signal(int signal) {
   if (!requests().record_signal(signal)) return;
-  if (terminal().stop.exchange(true)) _exit(static_cast<int>(ErrorCode::kRun));
+  const bool was_stopping = terminal().stop.exchange(true);
+  if (was_stopping) _exit(static_cast<int>(ErrorCode::kRun));
   if (!is_logging_rank()) return;
   const char message[] =
       "\nagon: stopping after this iteration and saving a checkpoint; press Ctrl-C again to quit now\n";
@@ -69,10 +71,15 @@ void enforce_stop_timeout(const std::string& resume_hint, const std::function<bo
   while (!terminal().stop) std::this_thread::sleep_for(50ms);
   // Other ranks wait longer, so that rank 0 aborts them if it also received the signal.
   const auto timeout = is_logging_rank() ? kStopTimeout : kStopTimeout + 500ms;
-  int64_t before = terminal().progress;
+  int64_t last_progress = terminal().progress;
   for (auto waited = 0ms; waited < timeout; waited += 50ms) {
     std::this_thread::sleep_for(50ms);
-    if (const int64_t now = terminal().progress; now < 0 || now != before) before = now, waited = 0ms;
+    // Restart the timeout while training advances, or once it has ended, which a negative counter indicates.
+    const int64_t progress = terminal().progress;
+    if (progress < 0 || progress != last_progress) {
+      last_progress = progress;
+      waited = 0ms;
+    }
   }
   int exit_code = static_cast<int>(ErrorCode::kRun);
   std::string state = "there is no checkpoint yet";
@@ -106,10 +113,12 @@ std::string program_name() { return main_program() ? program_invocation_short_na
 std::string with_program_name(std::string text) {
   if (!main_program()) return text;
   const std::string name = terminal_text(program_name());
+  constexpr size_t kLength = std::string_view("agon").size();
+  // Tells whether the "agon" at this offset is a message's prefix ("agon: ") or begins a command ("agon train").
   const auto is_name = [&](size_t at) {
-    const std::string_view rest = std::string_view(text).substr(at + 4);
-    if (at == 0 || text[at - 1] == '\n')
-      if (rest.starts_with(": ")) return true;
+    const std::string_view rest = std::string_view(text).substr(at + kLength);
+    const bool begins_line = at == 0 || text[at - 1] == '\n';
+    if (begins_line && rest.starts_with(": ")) return true;
     const bool begins_word =
         at == 0 || std::isspace(static_cast<unsigned char>(text[at - 1])) || text[at - 1] == '`' || text[at - 1] == '(';
     return begins_word && std::ranges::any_of(kCommandsOfPrograms, [&](const char* command) {
@@ -118,7 +127,7 @@ std::string with_program_name(std::string text) {
   };
   for (size_t at = text.find("agon"); at != text.npos; at = text.find("agon", at + 1))
     if (is_name(at)) {
-      text.replace(at, 4, name);
+      text.replace(at, kLength, name);
       at += name.size() - 1;
     }
   return text;
@@ -139,9 +148,9 @@ void install_stop_handlers(const std::string& resume_hint, const std::function<b
   sigemptyset(&action.sa_mask);
   action.sa_flags = SA_RESTART;
   for (int signal : {SIGINT, SIGTERM, SIGHUP, SIGUSR1}) {  // mpirun forwards SIGUSR1.
-    struct sigaction now {};
-    sigaction(signal, nullptr, &now);
-    if (now.sa_handler != SIG_IGN) sigaction(signal, &action, nullptr);  // Respect nohup and background jobs.
+    struct sigaction current {};
+    sigaction(signal, nullptr, &current);
+    if (current.sa_handler != SIG_IGN) sigaction(signal, &action, nullptr);  // Respect nohup and background jobs.
   }
 }
 
@@ -149,9 +158,9 @@ int stopped_exit_code() { return requests().exit_code(); }
 
 void reset_stop_handlers() {
   for (int signal : {SIGINT, SIGTERM, SIGHUP, SIGUSR1}) {
-    struct sigaction now {};
-    sigaction(signal, nullptr, &now);
-    if (now.sa_handler == on_signal) std::signal(signal, SIG_DFL);
+    struct sigaction current {};
+    sigaction(signal, nullptr, &current);
+    if (current.sa_handler == on_signal) std::signal(signal, SIG_DFL);
   }
 }
 

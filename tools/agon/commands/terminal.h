@@ -14,17 +14,19 @@ Frontend& terminal();
 
 /// Returns "agon", or the name under which the binary of run_program() was started.
 std::string program_name();
-/// Returns `text` with program_name() in place of "agon" at the start of a line, and in the commands that it advises.
+/// Replaces "agon" in `text` with program_name(), both in the prefix of a message ("agon: ") and in suggested commands
+/// ("agon train").
 std::string with_program_name(std::string text);
 
-/// Prints a result as terminal_text(). Throws std::system_error if stdout cannot be written.
+/// Formats a result, makes it safe for a terminal with terminal_text(), and prints it to stdout. Throws
+/// std::system_error if stdout cannot be written.
 template <class... Values>
 void print_stdout(fmt::format_string<Values...> message, Values&&... values) {
   fmt::print("{}", terminal_text(fmt::format(message, std::forward<Values>(values)...)));
 }
 
-/// Prints terminal_text() to stderr, and ignores write errors, so that a closed terminal or a full disk does not stop a
-/// run.
+/// Formats a message like print_stdout(), and prints it to stderr. Ignores write errors, so that a closed terminal or a
+/// full disk does not stop a run.
 template <class... Values>
 void print_stderr(fmt::format_string<Values...> message, Values&&... values) {
   terminal().write(terminal_text(fmt::format(message, std::forward<Values>(values)...)));

@@ -24,18 +24,19 @@ std::shared_ptr<bool> add_training_options(CLI::App& command, TrainArguments& ar
 
 void run_training(const TrainArguments& arguments, bool as_json, const std::function<TrainResult()>& run) {
   if (arguments.quiet) hide_read_progress();
-  const bool prints = as_json && terminal().processes->rank() == 0;
+  const bool prints_json = as_json && terminal().processes->rank() == 0;
   terminal().on_waiting = reset_stop_handlers;
-  terminal().on_stoppable = [prints](const std::string& folder) {
-    install_stop_handlers(terminal().resume_hint(folder), [prints, summary = Folder(folder) / "summary.json"] {
+  // If the run does not stop in time after a signal, the inner callback prints the summary of its last checkpoint.
+  terminal().on_stoppable = [prints_json](const std::string& folder) {
+    install_stop_handlers(terminal().resume_hint(folder), [prints_json, summary = Folder(folder) / "summary.json"] {
       if (!std::filesystem::exists(summary)) return false;
-      if (prints) print_stdout("{}\n", json_text(parse_json(read_text(summary))));
+      if (prints_json) print_stdout("{}\n", json_text(parse_json(read_text(summary))));
       if (std::fflush(stdout) != 0) fail(ErrorCode::kRun, "cannot write to stdout: {}", std::strerror(errno));
       return true;
     });
   };
   const TrainResult result = run();
-  if (prints) print_stdout("{}\n", json_text(result.summary.to_json()));
+  if (prints_json) print_stdout("{}\n", json_text(result.summary.to_json()));
   if (result.summary.interrupted) throw CLI::RuntimeError(stopped_exit_code());
 }
 

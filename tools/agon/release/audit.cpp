@@ -82,7 +82,10 @@ void add_audit(CLI::App& program) {
   command->callback([=] {
     const AuditResult result = audit(*arguments, terminal());
     write_audit_page(*arguments, result);
-    *as_json ? print_stdout("{}\n", json_text(result.to_json())) : print_audit(result, arguments->no_images);
+    if (*as_json)
+      print_stdout("{}\n", json_text(result.to_json()));
+    else
+      print_audit(result, arguments->no_images);
     check_verdict(*arguments, result);
   });
 }
@@ -122,7 +125,10 @@ void add_release(CLI::App& program) {
       "  agon release runs/mine --out release/ --description 'Chest X-rays of adults, 2019 to 2023'");
   command->callback([=] {
     const ReleaseResult result = release(*arguments, *out, *options, write_audit_page, terminal());
-    *as_json ? print_stdout("{}\n", json_text(result.to_json())) : print_release(result.folder, result.audit);
+    if (*as_json)
+      print_stdout("{}\n", json_text(result.to_json()));
+    else
+      print_release(result.folder, result.audit);
   });
 }
 

@@ -10,6 +10,7 @@
 namespace agon::cli {
 namespace {
 
+/// Writes an ONNX model. If it was trained on float arrays, also prints how to convert its output to their units.
 void export_generator(const std::string& source, const std::string& out) {
   if (const SampleUnits units = export_onnx(source, out, terminal()).units; !units.empty())
     print_stdout(
@@ -20,7 +21,8 @@ void export_generator(const std::string& source, const std::string& out) {
 }
 
 void add_export(CLI::App& program) {
-  const auto source = std::make_shared<std::string>(), out = std::make_shared<std::string>();
+  const auto source = std::make_shared<std::string>();
+  const auto out = std::make_shared<std::string>();
   CLI::App* command = program.add_subcommand(
       "export", "Export a trained network as an ONNX model, or a generator as a folder for the Hugging Face Hub");
   command->add_option("RUN|CHECKPOINT", *source, "A run folder, a checkpoint in one, a model file, or a teacher's file")
@@ -52,7 +54,10 @@ void add_export(CLI::App& program) {
   command->callback([=] {
     if ((!options->description.empty() || options->with_teacher) && !out->ends_with('/'))
       fail(ErrorCode::kUsage, "--description and --with-teacher are for a model folder; end --out in /");
-    out->ends_with('/') ? save_model(*source, *out, *options, terminal()) : export_generator(*source, *out);
+    if (out->ends_with('/'))
+      save_model(*source, *out, *options, terminal());
+    else
+      export_generator(*source, *out);
   });
 }
 

@@ -56,13 +56,17 @@ std::vector<ComparedRun> read_compared(const std::vector<std::string>& paths) {
     const RunRecord record = read_record(path);
     const bool failed = !record.failure.empty();
     const json summary = record.summary ? *record.summary : json::object();
-    runs.push_back({path, recorded_settings(path), summary,  //
-                    failed ? json() : with_mean_scores(summary, record.metrics)});
+    runs.push_back({.label = path,
+                    .settings = recorded_settings(path),
+                    .summary = summary,
+                    .averaged = failed ? json() : with_mean_scores(summary, record.metrics)});
+    // Show changes of the settings during the run as the extra key run.changes.
     for (const json& line : record.metrics)
       if (line.value("kind", "") == "settings")
         runs.back().settings["run"]["changes"].push_back(
             fmt::format("{}: {}", json_text(line["iteration"]), line.value("event", "")));
-    if (json& last = runs.back().summary; last.contains("scores")) last["scores"] = scores_of_result(last["scores"]);
+    if (json& shown = runs.back().summary; shown.contains("scores"))
+      shown["scores"] = scores_of_result(shown["scores"]);
     if (failed)
       print_stderr("{} failed: {}\n", path, record.failure);
     else if (runs.back().interrupted())
@@ -125,23 +129,24 @@ std::string format_result(const std::string& name, const json& value) {
   return value.is_string() ? one_line(value.get<std::string>()) : "–";
 }
 
-/// Gives runs the same data.path if they used the same dataset in different locations. Datasets count as equal if their
-/// file names and extractor hashes are, unless the extractor is pretrained, and so was not trained on them.
+/// Gives runs the same data.path if they used the same dataset in different locations.
+/// Two datasets count as equal if they have the same file name, and the feature extractors that were trained on them
+/// have the same hash. Runs with a pretrained extractor are left alone, because its hash says nothing about the data.
 std::vector<ComparedRun> unify_data_paths(std::vector<ComparedRun> runs) {
-  std::map<std::pair<std::string, std::string>, json> first;
+  std::map<std::pair<std::string, std::string>, json> first_path_of_dataset;
   for (ComparedRun& run : runs) {
     const json scores = run.summary.value("scores", json::object());
     json& path = run.settings["data"]["path"];
-    if (!path.is_string() || !scores.contains("extractor_hash") || scores.contains("fid") ||
-        scores.contains("pretrained"))
-      continue;
+    const bool is_pretrained = scores.contains("fid") || scores.contains("pretrained");
+    if (!path.is_string() || !scores.contains("extractor_hash") || is_pretrained) continue;
     const std::string name = fs::path(path.get<std::string>()).filename().string();
-    path = first.try_emplace({name, scores["extractor_hash"].get<std::string>()}, path).first->second;
+    path = first_path_of_dataset.try_emplace({name, scores["extractor_hash"].get<std::string>()}, path).first->second;
   }
   return runs;
 }
 
-/// Keeps one of the runs with the same settings and seed, if possible one that has not failed, and reports the others.
+/// Removes duplicates, which are runs with the same settings and seed, and prints which runs it skips. Among
+/// duplicates, prefers to keep a run that has not failed.
 std::vector<ComparedRun> distinct_runs(const std::vector<ComparedRun>& compared) {
   std::vector<ComparedRun> runs;
   for (ComparedRun& run : unify_data_paths(compared)) {
@@ -159,7 +164,8 @@ std::vector<ComparedRun> distinct_runs(const std::vector<ComparedRun>& compared)
 /// Holds keys of the settings, each with its value in every run.
 using KeyValues = std::vector<std::pair<std::string, std::vector<std::string>>>;
 
-/// Returns the keys but run.seed in which `runs` differ: algorithm.name, those that affect results, and then the rest.
+/// Returns the keys in which `runs` differ, except run.seed. They are ordered by how well they suit as labels:
+/// algorithm.name, then the keys that affect results, then the rest.
 KeyValues label_candidates(const std::vector<ComparedRun>& runs) {
   std::vector<json> settings;
   for (const ComparedRun& run : runs) settings.push_back(run.settings);
@@ -173,15 +179,16 @@ KeyValues label_candidates(const std::vector<ComparedRun>& runs) {
 
 /// Assigns runs to the points of a sweep.
 struct RunGrouping {
-  std::vector<std::string> keys;                 ///< that label the points
+  std::vector<std::string> keys;                 ///< the settings keys that label the points
   std::vector<std::vector<std::string>> points;  ///< [runs, keys]: the values of each run
 };
 
-/// Takes each of the `differing` keys in turn as a label if it splits a point, and always takes data.path.
+/// Chooses the keys that label the grid points, and returns each run's values for them. Goes through the `differing`
+/// keys in order, and keeps a key only if it separates runs that the earlier keys do not, or if it is data.path.
 RunGrouping group_runs(const std::vector<ComparedRun>& runs, const KeyValues& differing) {
   std::vector<std::vector<std::string>> points(runs.size());
   std::vector<std::string> keys;
-  const auto count = [](const auto& list) { return std::set(list.begin(), list.end()).size(); };
+  const auto count_distinct = [](const auto& list) { return std::set(list.begin(), list.end()).size(); };
   const auto all_distinct = [&] {
     std::set<std::pair<std::vector<std::string>, int64_t>> seen;
     for (size_t i = 0; i < runs.size(); ++i) seen.emplace(points[i], runs[i].seed());
@@ -191,7 +198,7 @@ RunGrouping group_runs(const std::vector<ComparedRun>& runs, const KeyValues& di
     if (!affects_results(key) && all_distinct()) break;
     auto finer = points;
     for (size_t i = 0; i < runs.size(); ++i) finer[i].push_back(row[i]);
-    const bool splits_a_point = count(finer) > count(points);
+    const bool splits_a_point = count_distinct(finer) > count_distinct(points);
     if (splits_a_point || key == "data.path") {
       points = std::move(finer);
       keys.push_back(key);
@@ -213,6 +220,7 @@ std::pair<Sweep, std::vector<json>> as_sweep(const std::vector<ComparedRun>& com
   const std::string about = others.empty() ? "" : fmt::format("The runs also differ in {}.", format_list(others));
   Sweep sweep{.name = "Runs compared", .origin = {}, .about = about, .runs = {}, .x = {}, .score = {}};
   std::vector<json> summaries;
+  // A sweep lists the runs of one point consecutively, so add all of them when the point first occurs.
   for (size_t first = 0; first < runs.size(); ++first) {
     const auto point = points.begin() + static_cast<int64_t>(first);
     if (std::find(points.begin(), point, *point) != point) continue;  // This point was already added.
@@ -227,6 +235,8 @@ std::pair<Sweep, std::vector<json>> as_sweep(const std::vector<ComparedRun>& com
   return {std::move(sweep), std::move(summaries)};
 }
 
+/// Prints the differing settings and the results of the runs in `paths`, as a table or as JSON. If `out` is not empty,
+/// also writes statistics over seeds to OUT.html, OUT.csv and OUT.tex.
 void compare(const std::vector<std::string>& paths, bool as_json, std::string out) {
   const fs::path file(out);
   if (file.extension() == ".html" || file.extension() == ".csv" || file.extension() == ".tex")
@@ -265,14 +275,16 @@ void compare(const std::vector<std::string>& paths, bool as_json, std::string ou
   for (const ComparedRun& run : runs) rows[0].push_back(run.label);
   for (const auto& [key, row] : differing) {
     rows.push_back({key});
-    std::set<std::string> all, brief;
+    // Shorten long values, unless different values would then look the same.
+    std::set<std::string> full_values;
+    std::set<std::string> elided_values;
     for (const std::string& value : row) {
-      all.insert(value);
-      brief.insert(elide_middle(value));
+      full_values.insert(value);
+      elided_values.insert(elide_middle(value));
     }
-    const bool fits =
-        all.size() > brief.size() || std::ranges::all_of(row, [](const auto& v) { return v.size() <= 60; });
-    for (const std::string& value : row) rows.back().push_back(fits ? value : elide_middle(value));
+    const bool are_short = std::ranges::all_of(row, [](const auto& value) { return value.size() <= 60; });
+    const bool shows_in_full = are_short || full_values.size() > elided_values.size();
+    for (const std::string& value : row) rows.back().push_back(shows_in_full ? value : elide_middle(value));
   }
   for (const auto& [name, row] : values) {
     rows.push_back({name});

@@ -114,6 +114,7 @@ bool is_stable_argument(const std::string& path, const CLI::Option& option) {
   return is_listed(kStableKeys, "data." + name);
 }
 
+/// Returns the name of the type of a key, as inferred from its default value.
 std::string key_type(const Settings::Option& option) {
   const nlohmann::json value = parse_toml("value = " + option.value, option.key).at("value");
   if (value.is_boolean()) return "bool";
@@ -138,6 +139,7 @@ std::string key_table(const std::vector<Settings::Option>& options) {
   return table({"Key", "Status", "Type", "Default", "Description"}, rows);
 }
 
+/// Returns keys.md: a table for each section of the shared keys, and then one for each algorithm.
 std::string keys_page() {
   std::string body =
       "A key `section.name` is set in a TOML file, or with `--set section.name=value`. Presets override the defaults "
@@ -201,7 +203,8 @@ std::string command_section(const CLI::App& command, const std::string& path) {
   const auto subcommands = command.get_subcommands([](const CLI::App* app) { return !app->get_group().empty(); });
   std::string usage = path;
   std::vector<Cells> arguments;
-  bool has_optional_flags = false, reads_data = false;
+  bool has_optional_flags = false;
+  bool reads_data = false;
   for (const CLI::Option* option : command.get_options()) {
     if (option == command.get_help_ptr() || option->get_group().empty()) continue;
     const std::string name = option->get_name(/*positional=*/option->get_positional());
@@ -211,6 +214,7 @@ std::string command_section(const CLI::App& command, const std::string& path) {
       usage += " " + name + " " + option->get_type_name();
     else
       has_optional_flags = true;
+    // Many commands share the reading flags, so only `agon data convert` lists them, and the others link to it.
     if (option->get_group() == kReadingGroup && path != "agon data convert") {
       reads_data = true;
       continue;
@@ -259,6 +263,7 @@ std::string layer_list_toml(const std::string& key, const std::string& json_laye
   return text + "]\n";
 }
 
+/// Returns layers.md, which describes the layers, losses, penalties, optimizers, schedules and named architectures.
 std::string layers_page() {
   std::string body =
       "A network is a list of layers in `generator.layers` or `discriminator.layers`; see [Define your own "
@@ -313,6 +318,7 @@ std::string preset_table(const std::vector<Preset>& list) {
   return table({"Name", "Status", "Description"}, rows);
 }
 
+/// Returns presets.md, which lists the parts of preset names, the built-in sweeps and all presets.
 std::string presets_page() {
   const PresetParts parts = preset_parts();
   return page("Presets",

@@ -66,6 +66,8 @@ void check_runs(const Sweep& sweep, const std::vector<std::string>& names) {
 /// Caches the most recent dataset, because consecutive runs usually share it.
 class SharedData {
  public:
+  /// Returns the dataset of `settings`. Reloads it if its path, its reading options or a synthetic dataset's seed
+  /// differ.
   const DataSource& of(const Settings& settings) {
     if (seed_of(settings) != seed_) data_.reset();
     return with_any_seed(settings);
@@ -103,8 +105,8 @@ void with_run_context(const Sweep& sweep, const SweepRun& run, Work&& work) {
   }
 }
 
-/// Validates a run before it starts. With `plan`, missing data is not an error; its known shape is used if there is
-/// one.
+/// Validates the settings of a run against its data. With `plan` (--plan), missing data are not an error: the settings
+/// are then checked against known_shape(), if the dataset is a standard one.
 void check_run(const Settings& settings, SharedData& data, bool plan) {
   try {
     const DataSource& source = data.with_any_seed(settings);
@@ -115,18 +117,19 @@ void check_run(const Settings& settings, SharedData& data, bool plan) {
   }
 }
 
-/// Returns the summary of a finished run, or nullopt. Throws Error(kUsage) if the folder contains something else.
+/// Returns the summary of the run in `folder` if it has finished, and nullopt otherwise. Throws Error(kUsage) if the
+/// folder is not a run folder, or holds a run with other `settings`.
 std::optional<json> finished_summary(const std::string& folder, const Settings& settings) {
   check_summary(folder);
   const FolderState state = folder_state(folder);
   if (state == FolderState::kEmpty) return std::nullopt;
   if (state == FolderState::kForeign)
     fail(ErrorCode::kUsage, "{} is not empty and is not a run folder; choose another --out", folder);
-  const Settings before = settings_of_run(folder);
-  Settings now = settings;  // With data.sites, the data determines the number of workers.
-  if (!(config_of(now).data.sites + read_options(now).site_column).empty())
-    now.set_integer("world.workers", config_of(before).world.workers);
-  if (before.to_toml() != now.to_toml())
+  const Settings recorded = settings_of_run(folder);
+  Settings expected = settings;  // With data.sites, the data determines the number of workers.
+  const bool has_sites = !(config_of(expected).data.sites + read_options(expected).site_column).empty();
+  if (has_sites) expected.set_integer("world.workers", config_of(recorded).world.workers);
+  if (recorded.to_toml() != expected.to_toml())
     fail(ErrorCode::kUsage, "{} contains a run with different settings than the sweep specifies; choose another --out",
          folder);
   if (state != FolderState::kFinished) return std::nullopt;
@@ -162,11 +165,12 @@ bool train_all(const Sweep& sweep, std::vector<SweptRun>& runs, SharedData& data
   for (size_t i = 0; i < runs.size(); ++i) {
     SweptRun& swept = runs[i];
     if (!swept.selected) continue;
-    if (!quiet)
-      print_stderr("run {} of {}: {}{}\n", i + 1, runs.size(), swept.run.name,
-                   swept.summary   ? ", already finished"
-                   : swept.failure ? ", failed earlier"
-                                   : "");
+    const char* remark = "";
+    if (swept.summary)
+      remark = ", already finished";
+    else if (swept.failure)
+      remark = ", failed earlier";
+    if (!quiet) print_stderr("run {} of {}: {}{}\n", i + 1, runs.size(), swept.run.name, remark);
     if (!swept.is_pending()) continue;
     bool interrupted = false;
     try {
@@ -174,8 +178,11 @@ bool train_all(const Sweep& sweep, std::vector<SweptRun>& runs, SharedData& data
         fs::remove(failure_file(swept.folder));
         const bool resumes = folder_state(swept.folder) == FolderState::kUnfinished;
         const DataSource& source = data.of(swept.settings);
-        // Only world.workers can still be open: sites determine it.
-        const PreparedRun run{swept.folder, auto_config(swept.settings, shape_of(source)), resumes, quiet};
+        // auto_config() only has world.workers left to fill in, which follows from the sites.
+        const PreparedRun run{.folder = swept.folder,
+                              .settings = auto_config(swept.settings, shape_of(source)),
+                              .resumes = resumes,
+                              .quiet = quiet};
         run.check_folder();
         const Summary result = train_into(run, source, terminal());
         interrupted = result.interrupted;
@@ -227,12 +234,14 @@ void report_results(Sweep sweep, const std::vector<SweptRun>& runs, const SweepA
 
 /// Lists the selected runs, and estimates their training time on this machine.
 void print_plan(const std::vector<SweptRun>& runs, bool as_json) {
-  double seconds = 0, point_seconds = 0;
+  double seconds = 0;
+  double point_seconds = 0;  // for one run; the runs of a grid point differ only in their seed
   json list = json::array();
   for (size_t i = 0; i < runs.size(); ++i) {
     const SweepRun& run = runs[i].run;
     if (!runs[i].selected) continue;
-    if (list.empty() || run.at != runs[i - 1].run.at || !runs[i - 1].selected) {
+    const bool starts_point = list.empty() || run.at != runs[i - 1].run.at || !runs[i - 1].selected;
+    if (starts_point) {
       const DataShape shape = data_shape(runs[i].settings);
       point_seconds = training_seconds(plan(auto_config(runs[i].settings, shape), shape), runs[i].settings);
     }
@@ -250,11 +259,12 @@ void print_plan(const std::vector<SweptRun>& runs, bool as_json) {
     print_stderr("about {} of training on this machine\n", format_duration(seconds));
 }
 
+/// Implements `agon sweep`: validates all runs, trains those that have not ended yet, and reports the results.
 // NOLINTNEXTLINE(performance-unnecessary-value-param): the copy gets the default of --out
 void sweep(SweepArguments arguments) {
-  const auto number = [](const char* name) { return std::atoi(env_var(name).c_str()); };
+  const auto env_number = [](const char* name) { return std::atoi(env_var(name).c_str()); };
   if (terminal().processes->size() > 1 ||
-      (arguments.only.empty() && (number("RANK") > 0 || number("SLURM_PROCID") > 0)))
+      (arguments.only.empty() && (env_number("RANK") > 0 || env_number("SLURM_PROCID") > 0)))
     fail(ErrorCode::kUsage,
          "a sweep runs in one process; to use several machines, start one sweep on each with --only RUN");
   std::vector<std::string> sets = arguments.assignments;
@@ -270,10 +280,12 @@ void sweep(SweepArguments arguments) {
   for (const SweepRun& run : sweep.runs)
     with_run_context(sweep, run, [&] {
       const SettingsSource source = settings_source(run.preset);
-      SweptRun swept{run, Folder(arguments.out) / run.name,
-                     resolve_upgraded(source.text, source.origin, run.assignments, "the sweep"),
-                     arguments.only.empty() || std::ranges::count(arguments.only, run.name) > 0};
-      download_assigned_models(swept.settings, sets);  // The run's other assignments come from the sweep's file.
+      SweptRun swept{.run = run,
+                     .folder = Folder(arguments.out) / run.name,
+                     .settings = resolve_upgraded(source.text, source.origin, run.assignments, "the sweep"),
+                     .selected = arguments.only.empty() || std::ranges::count(arguments.only, run.name) > 0};
+      // Only the user's own --set may allow downloads or file access, because a sweep file is untrusted.
+      download_assigned_models(swept.settings, sets);
       if (const std::vector<DataRight> rights = ungranted_rights(swept.settings, sets); !rights.empty())
         fail(ErrorCode::kUsage,
              "only you can let it read files outside the dataset's folder; if you trust it, add --set {}",

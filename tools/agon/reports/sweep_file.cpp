@@ -27,6 +27,8 @@ void flatten(const json& table, const std::string& prefix, Pairs& pairs) {
   }
 }
 
+/// Returns the table `name` of `file` as dotted keys with their values, or nothing if it is absent. Throws
+/// Error(kUsage), which names the file as `origin`, if it is not a table or sets a key twice.
 Pairs flattened_section(const json& file, const std::string& name, const std::string& origin) {
   Pairs pairs;
   const auto found = file.find(name);
@@ -71,11 +73,12 @@ void check_no_duplicates(const json& values, const std::string& key, const std::
       fail(ErrorCode::kUsage, "{} has {} twice in {}", key, to_toml(value), origin);
 }
 
-std::vector<int64_t> read_seeds(const json& given, const std::string& origin) {
+/// Parses the value of `seeds`: one non-negative integer, or a list of distinct ones. Throws Error(kUsage) otherwise.
+std::vector<int64_t> read_seeds(const json& field, const std::string& origin) {
   std::vector<int64_t> seeds;
-  for (const json& seed : given.is_array() ? given : json::array({given})) {
+  for (const json& seed : field.is_array() ? field : json::array({field})) {
     if (!seed.is_number_integer() || seed.get<int64_t>() < 0)
-      fail(ErrorCode::kUsage, "seeds is {} in {}, expected non-negative integers", to_toml(given), origin);
+      fail(ErrorCode::kUsage, "seeds is {} in {}, expected non-negative integers", to_toml(field), origin);
     seeds.push_back(seed.get<int64_t>());
   }
   check_no_duplicates(seeds, "seeds", origin);
@@ -83,15 +86,17 @@ std::vector<int64_t> read_seeds(const json& given, const std::string& origin) {
   return seeds;
 }
 
+/// Parses `base`, which names the presets or TOML files that the runs start from: one string, or a list of distinct
+/// ones. Throws Error(kUsage) otherwise.
 std::vector<std::string> read_bases(const json& file, const std::string& origin) {
-  const json given = file.value("base", json());
+  const json field = file.value("base", json());
   std::vector<std::string> bases;
-  if (!given.is_null())
-    for (const json& base : given.is_array() ? given : json::array({given}))
+  if (!field.is_null())
+    for (const json& base : field.is_array() ? field : json::array({field}))
       if (base.is_string()) bases.push_back(base.get<std::string>());
-  if (bases.empty() || (given.is_array() && bases.size() != given.size()))
+  if (bases.empty() || (field.is_array() && bases.size() != field.size()))
     fail(ErrorCode::kUsage, "{} needs base = \"PRESET\" (or a TOML file, or a list of them), found {}", origin,
-         given.is_null() ? "none" : to_toml(given));
+         field.is_null() ? "none" : to_toml(field));
   check_no_duplicates(bases, "base", origin);
   return bases;
 }
@@ -113,6 +118,7 @@ std::map<std::string, std::vector<std::string>> read_set_for(const json& file, c
   return assignments;
 }
 
+/// Reads the optional table [plot] of a sweep file into `sweep`. Throws Error(kUsage) if it is invalid.
 void read_plot(const json& file, const std::string& origin, Sweep& sweep) {
   if (!file.contains("plot")) return;
   for (const auto& [key, value] : flattened_section(file, "plot", origin))
@@ -149,7 +155,8 @@ void check_sweep_keys(const json& file, const std::string& origin) {
            nearest(key, known), format_list(known));
 }
 
-/// Validates `grid`, and returns the number of runs if each of its points has `runs_per_point`.
+/// Returns the total number of runs: the number of points in `grid` times `runs_per_point`. Throws Error(kUsage) if the
+/// grid is invalid or too large.
 size_t count_runs(const Pairs& grid, size_t runs_per_point, const std::string& origin) {
   constexpr size_t kMaxRuns = 10000;
   size_t count = runs_per_point;
@@ -158,7 +165,7 @@ size_t count_runs(const Pairs& grid, size_t runs_per_point, const std::string& o
     if (!values.is_array() || values.empty())
       fail(ErrorCode::kUsage, "grid.{} is {} in {}, expected a list of values", key, to_toml(values), origin);
     check_no_duplicates(values, "grid." + key, origin);
-    count = std::min(count, kMaxRuns + 1) * values.size();
+    count = std::min(count, kMaxRuns + 1) * values.size();  // The cap prevents an overflow.
   }
   if (count > kMaxRuns)
     fail(ErrorCode::kUsage, "{} expands to more than {} runs; use fewer seeds or a smaller grid", origin, kMaxRuns);
@@ -210,8 +217,9 @@ Sweep read_sweep(const std::string& toml, const std::string& origin, const std::
   const std::vector<std::string> bases = read_bases(file, origin);
   const std::vector<int64_t> seeds = read_seeds(file.value("seeds", json(1)), origin);
   Pairs grid = flattened_section(file, "grid", origin);
-  const size_t count = count_runs(grid, bases.size() * seeds.size(), origin);
+  const size_t run_count = count_runs(grid, bases.size() * seeds.size(), origin);
   check_sets_avoid_grid(sets, grid, origin);
+  // Several bases form one more axis of the grid.
   if (bases.size() > 1) grid.insert(grid.begin(), {"base", json(bases)});
   if (!sweep.x.empty() && !is_in_grid(sweep.x, grid))
     fail(ErrorCode::kUsage, "plot.x is \"{}\" in {}, which is not in its grid", sweep.x, origin);
@@ -221,17 +229,19 @@ Sweep read_sweep(const std::string& toml, const std::string& origin, const std::
     common.push_back(key + "=" + assignment_value(value));
   const auto for_base = read_set_for(file, bases, origin);
   std::set<std::string> names;
-  for (size_t index = 0; index < count / seeds.size(); ++index) {
+  for (size_t index = 0; index < run_count / seeds.size(); ++index) {
     SweepRun run{.name = {}, .preset = bases.front(), .assignments = common, .at = grid_point(grid, index)};
-    std::vector<std::string> chosen;
+    std::vector<std::string> grid_assignments;
     for (const auto& [key, value] : run.at) {
       if (key == "base")
         run.preset = value.get<std::string>();
       else
-        chosen.push_back(key + "=" + assignment_value(value));
+        grid_assignments.push_back(key + "=" + assignment_value(value));
     }
-    if (const auto own = for_base.find(run.preset); own != for_base.end()) append(run.assignments, own->second);
-    append(run.assignments, chosen);
+    // Later assignments win: [set], then [set_for.BASE], then the grid point, then --set.
+    if (const auto overrides = for_base.find(run.preset); overrides != for_base.end())
+      append(run.assignments, overrides->second);
+    append(run.assignments, grid_assignments);
     append(run.assignments, sets);
     const std::string prefix = point_prefix(run.at);
     for (const int64_t seed : seeds) {

@@ -41,13 +41,17 @@ std::string format_setting(const json& value) {
   return value.is_string() ? value.get<std::string>() : to_toml(value);
 }
 
-/// Returns the label of the line that `point` is on: its grid values other than `x`.
+/// Returns the label of the curve that `point` belongs to in a plot over the key `x`: its grid values other than `x`.
+/// With an empty `x`, the label identifies the point itself.
 std::string line_of(const SweepPoint& point, const std::string& x) {
   std::string name;
-  for (const auto& [key, value] : point.at)
-    if (key != x)
-      name += (name.empty() ? "" : ", ") + (key == "base" || key == "algorithm.name" ? "" : key + " = ") +
-              format_setting(value);
+  for (const auto& [key, value] : point.at) {
+    if (key == x) continue;
+    if (!name.empty()) name += ", ";
+    const bool is_self_explanatory = key == "base" || key == "algorithm.name";
+    if (!is_self_explanatory) name += key + " = ";
+    name += format_setting(value);
+  }
   return name;
 }
 
@@ -71,55 +75,58 @@ constexpr double kSignificanceLevel = 0.05;
 /// Returns the two-sided p-value of Student's t-test for a zero mean.
 std::optional<double> t_test_p_value(const std::vector<double>& differences) {
   const auto count = static_cast<double>(differences.size());
-  const double mean = mean_of(differences), stddev = stddev_of(differences);
+  const double mean = mean_of(differences);
+  const double stddev = stddev_of(differences);
   if (!(stddev > 1e-9 * std::abs(mean))) return mean == 0 ? std::optional(1.) : std::nullopt;  // No variance.
-  return std::max(0., 1 - student_within(std::abs(mean) / stddev * std::sqrt(count), std::ssize(differences) - 1));
+  const double t = std::abs(mean) / stddev * std::sqrt(count);
+  return std::max(0., 1 - student_within(t, std::ssize(differences) - 1));
 }
 
 /// Returns a string that identifies everything that a run's scores depend on, other than its generator.
 std::string eval_setup(const SweepRun& run, const json& summary) {
   const json scores = summary.value("scores", json::object());
-  std::string eval_group;
+  std::string setup;
   for (const char* name : {"extractor_hash", "modes_total", "samples", "averaged_at"})
-    eval_group += json_text(scores.value(name, json())) + " ";
+    setup += json_text(scores.value(name, json())) + " ";
   for (const auto& [key, value] : run.at)
-    if (key == "data.path") eval_group += format_setting(value);
-  return eval_group;
+    if (key == "data.path") setup += format_setting(value);
+  return setup;
 }
 
 using SetupBySeed = std::map<int64_t, std::string>;
 
 /// Returns true if the evaluation setups differ for any common seed. Without common seeds, compares the first ones.
 bool differ(const SetupBySeed& a, const SetupBySeed& b) {
-  bool common = false;
-  for (const auto& [seed, eval_group] : a)
+  bool has_common_seed = false;
+  for (const auto& [seed, setup] : a)
     if (const auto other = b.find(seed); other != b.end()) {
-      if (other->second != eval_group) return true;
-      common = true;
+      if (other->second != setup) return true;
+      has_common_seed = true;
     }
-  return !common && a.begin()->second != b.begin()->second;
+  return !has_common_seed && a.begin()->second != b.begin()->second;
 }
 
 /// Assigns points with compatible evaluation setups to the same group. Setups are given per point and seed, because
 /// synthetic data, and hence the feature extractor, depends on the seed.
-void assign_eval_groups(const std::vector<SetupBySeed>& eval_groups, std::vector<SweepPoint>& points) {
-  std::map<SetupBySeed, std::string> names;
+void assign_eval_groups(const std::vector<SetupBySeed>& setups, std::vector<SweepPoint>& points) {
+  std::map<SetupBySeed, std::string> group_of_setup;
   for (size_t p = 0; p < points.size(); ++p) {
     const auto fits = [&](const std::string& name) {
       for (size_t other = 0; other < p; ++other)
-        if (points[other].eval_group == name && differ(eval_groups[p], eval_groups[other])) return false;
+        if (points[other].eval_group == name && differ(setups[p], setups[other])) return false;
       return true;
     };
-    if (eval_groups[p].empty()) continue;
-    std::string& name = names[eval_groups[p]];
+    if (setups[p].empty()) continue;
+    // A new setup joins the lowest-numbered group in which no earlier point conflicts with it.
+    std::string& name = group_of_setup[setups[p]];
     for (int number = 1; name.empty(); ++number)
       if (fits(std::to_string(number))) name = std::to_string(number);
     points[p].eval_group = name;
   }
 }
 
-/// Returns the best point of each evaluation group. Points with fewer than three seeds are excluded if others have
-/// more.
+/// Returns the point with the best mean `score` in each evaluation group. To keep a lucky seed from winning, a point
+/// needs three seeds, or as many as any other point of its group has if that is fewer.
 std::map<std::string, const SweepPoint*> best_by(const ScoreKind& score, const std::vector<SweepPoint>& points) {
   std::map<std::string, size_t> min_seeds;
   for (const SweepPoint& point : points)
@@ -127,15 +134,20 @@ std::map<std::string, const SweepPoint*> best_by(const ScoreKind& score, const s
       size_t& seeds = min_seeds[point.eval_group];
       seeds = std::clamp<size_t>(value->by_seed.size(), std::max<size_t>(seeds, 1), 3);
     }
-  std::map<std::string, const SweepPoint*> all;
+  std::map<std::string, const SweepPoint*> best_of_group;
   for (const SweepPoint& point : points) {
     const SweepPoint::Value* value = point.find(score.key);
     if (!value || value->by_seed.size() < min_seeds[point.eval_group]) continue;
-    const SweepPoint*& best = all[point.eval_group];
-    const double difference = best ? value->mean - best->find(score.key)->mean : 0;
-    if (!best || (score.higher_is_better ? difference > 0 : difference < 0)) best = &point;
+    const SweepPoint*& best = best_of_group[point.eval_group];
+    if (!best) {
+      best = &point;
+      continue;
+    }
+    const double difference = value->mean - best->find(score.key)->mean;
+    const bool is_better = score.higher_is_better ? difference > 0 : difference < 0;
+    if (is_better) best = &point;
   }
-  return all;
+  return best_of_group;
 }
 
 /// Returns the best point for each score and evaluation group.
@@ -156,12 +168,14 @@ void test_against_best(const ScoreKind& score, std::vector<SweepPoint>& points) 
       if (best == best_of.end() || &point == best->second) continue;
       const std::map<int64_t, double>& best_by_seed = best->second->find(score.key)->by_seed;
       std::vector<double> differences;
-      for (const auto& [seed, own] : value.by_seed)
+      for (const auto& [seed, point_score] : value.by_seed)
         if (const auto other = best_by_seed.find(seed); other != best_by_seed.end())
-          differences.push_back(own - other->second);
+          differences.push_back(point_score - other->second);
       if (differences.size() < 3) continue;
       const double difference = mean_of(differences);
-      if (score.higher_is_better ? difference <= 0 : difference >= 0) {
+      // On the common seeds alone, this point may beat the best one. The p-value would then mislead.
+      const bool is_no_better = score.higher_is_better ? difference <= 0 : difference >= 0;
+      if (is_no_better) {
         value.p = t_test_p_value(differences);
         value.tested = differences.size();
       }
@@ -191,12 +205,12 @@ struct BestComparison {
   std::vector<std::string> ties;      ///< the labels of those that do not differ significantly from the best
   std::vector<std::string> untested;  ///< the labels of those without a p-value
   size_t tested = 0;                  ///< the number of points with a p-value
-  size_t min_seeds = SIZE_MAX;        ///< in any of the tests
-  size_t max_seeds = 0;
+  size_t min_seeds = SIZE_MAX;        ///< the fewest seeds that a test has used
+  size_t max_seeds = 0;               ///< the most seeds that a test has used
   bool has_other_groups = false;
 };
 
-/// Sorts the `points` that have `score` by the outcome of their test against `best`.
+/// Classifies the `points` that have `score` by their t-test against `best`: worse, tied or untested.
 BestComparison compare_with_best(const ScoreKind& score, const SweepPoint& best,
                                  const std::vector<SweepPoint>& points) {
   BestComparison found;
@@ -253,36 +267,42 @@ const SweepPoint::Value* SweepPoint::find(const std::string& name) const {
 
 std::vector<SweepPoint> sweep_points(const Sweep& sweep, const std::vector<json>& summaries) {
   std::vector<SweepPoint> points;
-  std::vector<std::map<std::string, std::map<int64_t, double>>> values;
-  std::vector<SetupBySeed> eval_groups;
+  std::vector<std::map<std::string, std::map<int64_t, double>>> values;  // by point, name and seed
+  std::vector<SetupBySeed> setups;
   std::vector<json> scores;  // of the last point's runs
   for (size_t i = 0; i < sweep.runs.size(); ++i) {
     if (points.empty() || points.back().at != sweep.runs[i].at) {
       points.push_back({.at = sweep.runs[i].at, .values = {}});
       values.emplace_back();
-      eval_groups.emplace_back();
+      setups.emplace_back();
       scores.clear();
     }
-    ++(summaries[i].is_null() ? points.back().failed : points.back().runs);
-    if (summaries[i].is_null()) continue;
+    if (summaries[i].is_null()) {
+      ++points.back().failed;
+      continue;
+    }
+    ++points.back().runs;
     scores.push_back(summaries[i].value("scores", json::object()));
     points.back().features = features_of(scores);
     const int64_t seed = sweep.runs[i].seed;
     for (const auto& [name, value] : values_of(summaries[i])) values.back()[name][seed] = value;
     if (std::ranges::any_of(kScores, [&](const ScoreKind& score) { return values.back()[score.key].contains(seed); }))
-      eval_groups.back()[seed] = eval_setup(sweep.runs[i], summaries[i]);
+      setups.back()[seed] = eval_setup(sweep.runs[i], summaries[i]);
   }
-  assign_eval_groups(eval_groups, points);
+  assign_eval_groups(setups, points);
   std::vector<std::string> names;
   for (const ScoreKind& score : kScores) names.push_back(score.key);
   names.insert(names.end(), std::begin(kCosts), std::end(kCosts));
   for (size_t p = 0; p < points.size(); ++p)
     for (const std::string& name : names) {
-      std::vector<double> all;
-      for (const auto& [seed, value] : values[p][name]) all.push_back(value);
-      if (!all.empty())
-        points[p].values.push_back(
-            {.name = name, .by_seed = values[p][name], .mean = mean_of(all), .stddev = stddev_of(all), .p = {}});
+      std::vector<double> per_seed;
+      for (const auto& [seed, value] : values[p][name]) per_seed.push_back(value);
+      if (!per_seed.empty())
+        points[p].values.push_back({.name = name,
+                                    .by_seed = values[p][name],
+                                    .mean = mean_of(per_seed),
+                                    .stddev = stddev_of(per_seed),
+                                    .p = {}});
     }
   for (const ScoreKind& score : kScores) test_against_best(score, points);
   return points;
@@ -292,8 +312,9 @@ std::string sweep_table(const Sweep& sweep, const std::vector<SweepPoint>& point
   std::vector<std::vector<std::string>> rows(1);
   for (const auto& [key, value] : points.front().at) rows[0].push_back(key);
   rows[0].push_back("runs");
-  const bool failures = std::any_of(points.begin(), points.end(), [](const auto& point) { return point.failed > 0; });
-  if (failures) rows[0].push_back("failed");
+  const bool has_failures =
+      std::any_of(points.begin(), points.end(), [](const auto& point) { return point.failed > 0; });
+  if (has_failures) rows[0].push_back("failed");
   std::vector<std::string> names = value_names(points);
   for (const ScoreKind& score : kScores)
     if (score.detail && score.key != sweep.score) std::erase(names, score.key);
@@ -304,12 +325,15 @@ std::string sweep_table(const Sweep& sweep, const std::vector<SweepPoint>& point
     rows.emplace_back();
     for (const auto& [key, value] : point.at) rows.back().push_back(format_setting(value));
     rows.back().push_back(std::to_string(point.runs));
-    if (failures) rows.back().push_back(std::to_string(point.failed));
+    if (has_failures) rows.back().push_back(std::to_string(point.failed));
     for (const std::string& name : names) {
       const SweepPoint::Value* value = point.find(name);
-      rows.back().push_back(!value                      ? "-"
-                            : value->by_seed.size() > 1 ? format_mean(name, value->mean, value->stddev)
-                                                        : format_cost(name, value->mean));
+      if (!value)
+        rows.back().push_back("-");
+      else if (value->by_seed.size() > 1)
+        rows.back().push_back(format_mean(name, value->mean, value->stddev));
+      else
+        rows.back().push_back(format_cost(name, value->mean));
     }
     if (has_features) rows.back().push_back(point.features.empty() ? "-" : point.features);
   }
@@ -318,20 +342,20 @@ std::string sweep_table(const Sweep& sweep, const std::vector<SweepPoint>& point
 
 std::vector<std::string> significance_notes(const Sweep& sweep, const std::vector<SweepPoint>& points) {
   std::vector<std::string> messages;
-  bool several = false;
+  bool has_multiple_tests = false;
   bool any_other_groups = false;
   for (const auto& [score, best] : best_points(points)) {
     if (score.detail && score.key != sweep.score) continue;
     const BestComparison found = compare_with_best(score, *best, points);
     if (found.has_other_groups) any_other_groups = true;
-    if (found.tested > 1) several = true;
+    if (found.tested > 1) has_multiple_tests = true;
     if (found.tested > 0) messages.push_back(describe_comparison(score, *best, found));
   }
   if (any_other_groups)
     messages.emplace_back(
         "points with different datasets, feature extractors, sample counts or evaluation intervals are ranked "
         "separately");
-  if (several) messages.emplace_back("p-values are not corrected for multiple comparisons");
+  if (has_multiple_tests) messages.emplace_back("p-values are not corrected for multiple comparisons");
   return messages;
 }
 
@@ -355,35 +379,38 @@ std::vector<std::string> failure_points(const Sweep& sweep, const std::vector<Sw
   std::vector<std::string> messages;
   if (sweep.x.empty() || sweep.fails_below == 0) return messages;
   for (const std::string& line : lines_of(sweep, points)) {
-    const SweepPoint *begin = nullptr, *failed = nullptr, *last = nullptr;
+    const SweepPoint* baseline = nullptr;  // the first point of the line
+    const SweepPoint* failed = nullptr;    // the first point that is below the threshold, or whose runs have failed
+    const SweepPoint* last = nullptr;
     const std::string prefix = line.empty() ? "" : line + ": ";
-    const auto x = [&](const SweepPoint* point) { return format_setting(*x_of(*point, sweep.x)); };
+    const auto x_text = [&](const SweepPoint* point) { return format_setting(*x_of(*point, sweep.x)); };
     for (const SweepPoint& point : points) {
       const SweepPoint::Value* value = point.find(sweep.score);
       if (line_of(point, sweep.x) != line || (!value && point.failed == 0)) continue;
-      if (!begin) begin = &point;
+      if (!baseline) baseline = &point;
       last = &point;
-      const SweepPoint::Value* first = begin->find(sweep.score);
-      if (first && !failed && (!value || value->mean < sweep.fails_below * first->mean)) failed = &point;
+      const SweepPoint::Value* baseline_value = baseline->find(sweep.score);
+      if (baseline_value && !failed && (!value || value->mean < sweep.fails_below * baseline_value->mean))
+        failed = &point;
       if (value && point.failed > 0)
         messages.push_back(fmt::format("{}{} of {} runs failed at {} = {}", prefix, point.failed,
-                                       point.runs + point.failed, sweep.x, x(&point)));
+                                       point.runs + point.failed, sweep.x, x_text(&point)));
     }
     const double percent = 100 * sweep.fails_below;
-    if (!begin)
+    if (!baseline)
       messages.push_back(prefix + "no " + sweep.score);
-    else if (!begin->find(sweep.score))
+    else if (!baseline->find(sweep.score))
       messages.push_back(fmt::format("{}no baseline {} to compare with: the runs at {} = {} failed", prefix,
-                                     sweep.score, sweep.x, x(begin)));
+                                     sweep.score, sweep.x, x_text(baseline)));
     else if (failed && !failed->find(sweep.score))
       messages.push_back(
-          fmt::format("{}no {} at {} = {}: the runs there failed", prefix, sweep.score, sweep.x, x(failed)));
+          fmt::format("{}no {} at {} = {}: the runs there failed", prefix, sweep.score, sweep.x, x_text(failed)));
     else if (failed)
       messages.push_back(fmt::format("{}{} falls below {:g}% of its first value at {} = {}", prefix, sweep.score,
-                                     percent, sweep.x, x(failed)));
+                                     percent, sweep.x, x_text(failed)));
     else
       messages.push_back(fmt::format("{}{} stays above {:g}% of its first value up to {} = {}", prefix, sweep.score,
-                                     percent, sweep.x, x(last)));
+                                     percent, sweep.x, x_text(last)));
   }
   return messages;
 }
@@ -429,17 +456,20 @@ std::string sweep_csv(const std::vector<SweepPoint>& points) {
   return text + "\n";
 }
 
+/// Escapes the characters of `text` that are special in a cell of a LaTeX table.
 std::string latex_text(const std::string& text) {
-  std::string safe =
-      text.starts_with("[") || text.starts_with("*") ? "{}" : "";  // Else it extends the previous row's break.
+  // LaTeX would read a leading [ or * as an argument of the line break that ends the previous row.
+  std::string safe = text.starts_with("[") || text.starts_with("*") ? "{}" : "";
   static const std::map<char, std::string> names = {{'\\', "\\textbackslash{}"}, {'^', "\\textasciicircum{}"},
                                                     {'~', "\\textasciitilde{}"}, {'|', "\\textbar{}"},
                                                     {'<', "\\textless{}"},       {'>', "\\textgreater{}"}};
   for (const char c : text) {
     if (const auto name = names.find(c); name != names.end())
       safe += name->second;
+    else if (std::string_view("_%&#${}").find(c) != std::string_view::npos)
+      safe += {'\\', c};
     else
-      safe += std::string("_%&#${}").find(c) == std::string::npos ? std::string(1, c) : "\\" + std::string(1, c);
+      safe += c;
   }
   return safe;
 }
@@ -484,7 +514,8 @@ std::string latex_header(const SweepPoint& point, bool shows_runs, const std::ve
   return fmt::format("\\begin{{tabular}}{{{}}}\n\\toprule\n{}\\midrule\n", alignment, latex_row(cells));
 }
 
-/// Formats a point's score: bold if it ties with that of `best`, which may be null, and else with a dagger if untested.
+/// Formats the score of `point` for LaTeX. It is bold if it does not differ significantly from that of `best`, which
+/// may be null. Otherwise it gets a dagger if it has no p-value.
 std::string latex_score(const ScoreKind& score, const SweepPoint& point, const SweepPoint* best) {
   const SweepPoint::Value* value = point.find(score.key);
   if (!value) return "--";
@@ -538,14 +569,17 @@ Html sweep_chart(const Sweep& sweep, const std::vector<SweepPoint>& points, cons
                                                           : score->note_with(features_of_points(points)),
                        .x_title = sweep.x};
   const bool over_x = has_numeric_x(sweep, points);
-  (over_x ? options.y_bytes : options.bytes) = name.ends_with("bytes");
+  if (over_x)
+    options.y_bytes = name.ends_with("bytes");
+  else
+    options.bytes = name.ends_with("bytes");
   if (!over_x) {
     std::vector<DotRow> rows;
     for (const SweepPoint& point : points) {
       const SweepPoint::Value* value = point.find(name);
       if (!value) continue;
       rows.push_back({line_of(point, ""), {}, value->mean, value->stddev});
-      for (const auto& [seed, one] : value->by_seed) rows.back().values.push_back(one);
+      for (const auto& [seed, seed_value] : value->by_seed) rows.back().values.push_back(seed_value);
     }
     return dot_plot(rows, options);
   }
@@ -553,20 +587,25 @@ Html sweep_chart(const Sweep& sweep, const std::vector<SweepPoint>& points, cons
   for (const std::string& line : lines_of(sweep, points))
     series.push_back({.name = line, .points = {}, .color = static_cast<int>(series.size()), .stddevs = {}});
   for (const SweepPoint& point : points) {
-    Series& at = *std::ranges::find(series, line_of(point, sweep.x), &Series::name);
+    Series& curve = *std::ranges::find(series, line_of(point, sweep.x), &Series::name);
     const SweepPoint::Value* value = point.find(name);
     if (!value) continue;
+    // Keep the points of a curve sorted by x.
     const std::pair xy(x_of(point, sweep.x)->get<double>(), value->mean);
-    const auto index = std::ranges::upper_bound(at.points, xy) - at.points.begin();
-    at.points.insert(at.points.begin() + index, xy);
-    at.stddevs.insert(at.stddevs.begin() + index, value->stddev);
+    const auto index = std::ranges::upper_bound(curve.points, xy) - curve.points.begin();
+    curve.points.insert(curve.points.begin() + index, xy);
+    curve.stddevs.insert(curve.stddevs.begin() + index, value->stddev);
   }
-  for (size_t i = 0, lines = series.size(); i < lines && name == sweep.score && sweep.fails_below > 0; ++i) {
+  // Add a dashed horizontal line at the failure threshold of each curve.
+  const bool shows_thresholds = name == sweep.score && sweep.fails_below > 0;
+  const size_t curves = shows_thresholds ? series.size() : 0;
+  for (size_t i = 0; i < curves; ++i) {
     if (series[i].points.empty()) continue;
-    const auto [first, last] = std::pair(series[i].points.front(), series[i].points.back());
-    const double limit = sweep.fails_below * first.second;
+    const auto [first_x, first_y] = series[i].points.front();
+    const double last_x = series[i].points.back().first;
+    const double limit = sweep.fails_below * first_y;
     series.push_back({.name = "failure threshold",
-                      .points = {{first.first, limit}, {last.first, limit}},
+                      .points = {{first_x, limit}, {last_x, limit}},
                       .color = series[i].color,
                       .dashed = true,
                       .stddevs = {}});
@@ -574,6 +613,7 @@ Html sweep_chart(const Sweep& sweep, const std::vector<SweepPoint>& points, cons
   return line_chart(series, options);
 }
 
+/// Returns an HTML page with a chart for each score and cost, the notes on significance, and the table of results.
 std::string sweep_page(const Sweep& sweep, const std::vector<SweepPoint>& points) {
   Html body = sweep.about.empty() ? Html() : html("<p>{}</p>\n", sweep.about);
   Html charts;

@@ -31,7 +31,7 @@ constexpr std::time_t kClockSkew = 24 * 60 * 60;  // seconds by which a site's c
 std::string openssl_time(const std::tm& time) {
   char text[16];
   std::strftime(text, sizeof(text), "%Y%m%d%H%M%SZ", &time);
-  return text + 2;
+  return text + 2;  // without the century
 }
 
 /// Returns the time from which a new certificate or CRL is valid.
@@ -40,28 +40,32 @@ std::string start_of_validity() {
   return openssl_time(*std::gmtime(&start));
 }
 
-/// Runs openssl with a umask that makes its output files private, and returns what it prints.
-///   failure: begins the message of the Error that is thrown if openssl fails
+/// Runs openssl with `args`, and returns its stdout and stderr. The files that it creates are private to the user. If
+/// openssl fails, throws an Error with `code`, whose message begins with `failure`.
 std::string openssl(std::vector<std::string> args, const std::string& failure, ErrorCode code = ErrorCode::kRun) {
   args.insert(args.begin(), "openssl");
-  std::vector<char*> pointers;
-  for (std::string& word : args) pointers.push_back(word.data());
-  pointers.push_back(nullptr);
-  int ends[2] = {-1, -1};
-  const pid_t child = pipe2(ends, O_CLOEXEC) == 0 ? fork() : -1;
+  std::vector<char*> argv;
+  for (std::string& word : args) argv.push_back(word.data());
+  argv.push_back(nullptr);
+  int pipe_fds[2] = {-1, -1};
+  const pid_t child = pipe2(pipe_fds, O_CLOEXEC) == 0 ? fork() : -1;
   if (child == 0) {
     umask(077);
-    dup2(ends[1], STDOUT_FILENO);
-    dup2(ends[1], STDERR_FILENO);
-    execvp(pointers[0], pointers.data());
-    _exit(errno == ENOENT ? 127 : 126);
+    dup2(pipe_fds[1], STDOUT_FILENO);
+    dup2(pipe_fds[1], STDERR_FILENO);
+    execvp(argv[0], argv.data());
+    _exit(errno == ENOENT ? 127 : 126);  // as a shell does: not found, or not executable
   }
-  close(ends[1]);
+  close(pipe_fds[1]);
   std::string output;
   char chunk[4096];
-  for (ssize_t got; (got = read(ends[0], chunk, sizeof(chunk))) > 0 || (got < 0 && errno == EINTR);)
-    if (got > 0) output.append(chunk, static_cast<size_t>(got));
-  close(ends[0]);
+  while (true) {
+    const ssize_t count = read(pipe_fds[0], chunk, sizeof(chunk));
+    if (count < 0 && errno == EINTR) continue;
+    if (count <= 0) break;
+    output.append(chunk, static_cast<size_t>(count));
+  }
+  close(pipe_fds[0]);
   int status = -1;
   while (child > 0 && waitpid(child, &status, 0) < 0 && errno == EINTR) continue;
   if (child > 0 && WIFEXITED(status) && WEXITSTATUS(status) == 127)
@@ -90,17 +94,24 @@ std::string server_names(const std::vector<std::string>& hosts) {
 /// Maps the serial numbers of revoked certificates, in hexadecimal, to the times of their revocation.
 using Revocations = std::map<std::string, std::tm>;
 
+/// Reads the certificate revocation list (CRL) at `path`, by parsing the text that `openssl crl` prints.
 Revocations read_crl(const std::string& path) {
   Revocations revoked;
   std::istringstream lines(openssl({"crl", "-in", path, "-noout", "-text"}, "cannot read " + path, ErrorCode::kData));
-  for (std::string line, date; std::getline(lines, line);)
-    if (line = trimmed(line); line.starts_with("Serial Number: ") && std::getline(lines, date))
-      strptime(date.c_str(), " Revocation Date: %b %d %T %Y", &revoked[line.substr(line.rfind(' ') + 1)]);
+  for (std::string line; std::getline(lines, line);) {
+    line = trimmed(line);
+    if (!line.starts_with("Serial Number: ")) continue;
+    std::string date_line;
+    if (!std::getline(lines, date_line)) break;
+    const std::string serial = line.substr(line.rfind(' ') + 1);
+    strptime(date_line.c_str(), " Revocation Date: %b %d %T %Y", &revoked[serial]);
+  }
   return revoked;
 }
 
-/// Runs `openssl ca`, which alone can backdate in OpenSSL 3.0, with its files in the folder `scratch`.
-///   rows: its database;  extensions: lines for the certificate that it issues
+/// Runs `openssl ca` with `args`, after writing its database (`rows`) and its configuration to the folder `scratch`.
+/// `extensions` holds the X.509 extensions of a certificate to issue, one per line.
+/// In OpenSSL 3.0, no other subcommand can set a start of validity in the past.
 void openssl_ca(const std::string& scratch, const std::string& rows, const std::string& extensions,
                 std::vector<std::string> args, const std::string& failure) {
   setenv("AGON_CA_FOLDER", scratch.c_str(), 1);  // a path may contain any character
@@ -127,7 +138,8 @@ std::string sign_crl(const std::string& folder, const Revocations& revoked, Atom
   return read_text(crl);
 }
 
-/// Adds `certificates` to the CRL in `folder`, or creates it. A running server never sees a partial file.
+/// Revokes the `certificates`, which are paths, by adding them to the revocation list ca.crl in `folder`. Creates the
+/// list if needed. It is replaced atomically, so that a running server never reads a partial file.
 void update_crl(const std::string& folder, const std::vector<std::string>& certificates) {
   for (const char* name : {"ca.crt", "ca.key"})
     if (!std::filesystem::exists(folder + "/" + name))
@@ -190,7 +202,9 @@ void issue_certificate(const std::string& name, const std::string& usage, const 
   openssl_ca(scratch, "", fmt::format("basicConstraints = critical,CA:{}\n{}\n", is_ca, usage), args, failure);
 }
 
-/// Creates a CA and all certificates. If `folder` has a CA, adds the sites after its last one, and returns their names.
+/// Creates a certificate authority (CA) in `folder`, with certificates for the server and for `sites` sites, and
+/// returns an empty list. If `folder` already has a CA, only adds sites until there are `sites`, and returns their
+/// names.
 std::vector<std::string> make_certificates(const std::string& folder, int sites,
                                            const std::vector<std::string>& hosts) {
   if (sites < 1 || sites > kMaxCertificates)
@@ -198,19 +212,20 @@ std::vector<std::string> make_certificates(const std::string& folder, int sites,
   const std::string alternative_names = "subjectAltName=" + server_names(hosts);
   const auto has = [&](const std::string& file) { return std::filesystem::exists(folder + "/" + file); };
   const bool has_ca = has("ca.crt") && has("ca.key");
-  int last = has_ca ? kMaxCertificates : 0;  // Gaps stay, because their certificates may have been revoked.
-  while (last > 0 && !has(fmt::format("site-{}.crt", last))) --last;
-  if (last >= sites)
+  // Find the highest site number. Lower ones are never issued again, because they may have been revoked.
+  int last_site = has_ca ? kMaxCertificates : 0;
+  while (last_site > 0 && !has(fmt::format("site-{}.crt", last_site))) --last_site;
+  if (last_site >= sites)
     fail(ErrorCode::kUsage,
          "{}/site-{}.crt already exists and will not be overwritten; raise --sites to add sites, or choose another "
          "folder",
-         folder, last);
+         folder, last_site);
   if (has_ca && !hosts.empty())
     fail(ErrorCode::kUsage, "{} has a CA, and its server's certificate stays as it is; remove --host to add sites",
          folder);
   std::vector<std::string> names;
   if (!has_ca) names = {"ca", "server"};
-  for (int site = last + 1; site <= sites; ++site) names.push_back(fmt::format("site-{}", site));
+  for (int site = last_site + 1; site <= sites; ++site) names.push_back(fmt::format("site-{}", site));
   check_no_overwrite(folder, names);
   AtomicFileGroup draft(folder);
   const CertificateFiles ca =

@@ -31,6 +31,7 @@ void add_metrics_option(CLI::App& command, std::string& address) {
       ->type_name("[HOST:]PORT");
 }
 
+/// Prints the report of `agon join --check`: the run's settings, what this site will send, and its costs and limits.
 void print_terms(const SiteTerms& terms) {
   const auto& [site, offer, settings, cost, limits] = terms;
   print_stdout("{}\n", settings.to_toml());

@@ -51,7 +51,8 @@ int64_t write_without_copies(const SampleOutput& output, const Dataset& samples,
   return kept.count;
 }
 
-/// Describes samples from a file as if a generator had made them. Their values have 8 bits, unless they are floats.
+/// Builds a SamplingSpec for `samples` that were loaded from a file, so that they can be treated like the output of a
+/// generator. The intensity window is dropped, because loaded images have been converted to 8 bits.
 SamplingSpec spec_of(const Dataset& samples, const std::string& provenance) {
   PixelInfo pixels = samples.pixel_info();
   pixels.window.reset();
@@ -62,14 +63,15 @@ SamplingSpec spec_of(const Dataset& samples, const std::string& provenance) {
   return {spec, units_of(samples), pixels, provenance};
 }
 
-/// Adds a reason for each kind of warning about the real images: of those at hand, and of all that were trained on.
+/// Adds a reason to the verdict for each kind of warning about the real images: the warnings about `train`, and those
+/// that `provenance` has recorded in training. A bad test split does not matter if --unseen (`has_unseen`) replaces it.
 void add_data_warnings(Audit& audit, const Dataset& train, const std::optional<Provenance>& provenance,
                        bool has_unseen) {
   WarningKinds kinds = warning_kinds(train.findings());
   if (provenance) kinds.insert(provenance->warnings.begin(), provenance->warnings.end());
   for (const Finding::Kind kind : kinds) {
-    const bool is_replaced = has_unseen && (kind == Finding::kSplitsOverlap || kind == Finding::kPoorSplit);
-    audit.add_reason(is_replaced ? Verdict::kPass : Verdict::kReview, warning_text(kind));
+    const bool is_about_replaced_split = has_unseen && (kind == Finding::kSplitsOverlap || kind == Finding::kPoorSplit);
+    audit.add_reason(is_about_replaced_split ? Verdict::kPass : Verdict::kReview, warning_text(kind));
   }
 }
 
@@ -83,12 +85,12 @@ void add_coverage_reasons(Audit& result, const AuditSource& real, const std::opt
         fmt::format(
             "Too few samples were checked to tell whether the generator copies. Raise --samples to at least {}.",
             kMinSamples));
-  int64_t trained = 0;
-  for (const Provenance::Part& part : provenance ? provenance->data : real.parts) trained += part.images;
-  if (real.data.incomplete.empty() && trained > train.count())
+  int64_t trained_images = 0;
+  for (const Provenance::Part& part : provenance ? provenance->data : real.parts) trained_images += part.images;
+  if (real.data.incomplete.empty() && trained_images > train.count())
     result.add_reason(Verdict::kPass, fmt::format("This audit covers {} of the {} training images. Every other site "
                                                   "must run its own audit before a release.",
-                                                  train.count(), trained));
+                                                  train.count(), trained_images));
 }
 
 }  // namespace
@@ -127,6 +129,7 @@ AuditResult audit(const AuditArguments& arguments, const Frontend& frontend, Gen
   Progress progress(frontend);
   options.on_progress = [&](const std::string& stage, double done) { progress.show_stage(stage, done); };
 
+  // The source holds either samples or a generator. `doubts` lists the parts of the samples that could not be read.
   Audit result;
   std::vector<std::string> doubts;
   std::optional<Dataset> samples = load_samples(arguments.source, train, data_options(arguments.reading), &doubts);
@@ -138,12 +141,14 @@ AuditResult audit(const AuditArguments& arguments, const Frontend& frontend, Gen
   SamplingSpec spec = generator ? generator->spec() : spec_of(*samples, recorded);
   const SampleOutput output{arguments.without_copies, arguments.layout};
   if (!output.path.empty()) check_output(output, spec, /*count=*/1, frontend);
+  // Samples that will be written out must be the very ones that were audited, so they are generated up front.
   if (generator && output.path.empty()) {
     result = audit_generator(device, *generator, real.data, options);
   } else {
     constexpr int64_t kDefaultCount = 5000;
     if (generator) {
-      check_auditable(train, spec.sample, spec.sample == Shape{1, 1, 2});
+      const bool is_2d_points = spec.sample == Shape{1, 1, 2};
+      check_auditable(train, spec.sample, is_2d_points);
       samples = generate_samples(*generator,
                                  audit_labels(spec, train, arguments.samples.value_or(kDefaultCount), options.seed),
                                  options.seed, /*eight_bit=*/false);
@@ -177,7 +182,9 @@ nlohmann::json AuditResult::to_json() const {
 
 void check_verdict(const AuditArguments& arguments, const AuditResult& result) {
   const Audit& found = result.audit;
-  if (!arguments.fail_on.empty() && found.verdict >= (arguments.fail_on == "fail" ? Verdict::kFail : Verdict::kReview))
+  if (arguments.fail_on.empty()) return;
+  const Verdict threshold = arguments.fail_on == "fail" ? Verdict::kFail : Verdict::kReview;
+  if (found.verdict >= threshold)
     fail(ErrorCode::kVerdict, "the verdict is {} (--fail-on {}): {} See {}", name(found.verdict), arguments.fail_on,
          found.reasons.front().text, result.page);
 }

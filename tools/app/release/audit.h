@@ -15,8 +15,8 @@ struct AuditArguments {
   std::vector<std::string> reading;  ///< key=value, for read_keys(); overrides how the run read its data.
   std::string out;                   ///< Path of the page; by default audit.html, in the run folder if there is one.
   bool no_images = false;            ///< Leave images, paths and names out of the page.
-  std::string without_copies;        ///< Where release() has the samples written that are not copies; else empty.
-  std::string layout;                ///< Of `without_copies`; see SampleOutput.
+  std::string without_copies;        ///< Output path for the samples that are not copies; set by release().
+  std::string layout;                ///< Folder layout of `without_copies`; see SampleOutput.
   std::string fail_on;               ///< "review", "fail" or empty; see check_verdict().
   std::string extractor;             ///< A pretrained model, or "none"; by default default_extractor().
   std::optional<int64_t> samples;    ///< See AuditOptions.
@@ -29,7 +29,8 @@ struct AuditArguments {
 
 /// Holds the result of audit().
 struct AuditResult {
-  /// Describes the samples without copies. Nothing is written if none is kept.
+  /// Describes the samples that remain after copies of training images are removed: `kept` of `total`, written to
+  /// `path`. Nothing is written if none is kept.
   struct Filtered {
     std::string path;
     int64_t kept, total;

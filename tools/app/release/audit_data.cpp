@@ -40,7 +40,7 @@ bool mostly_contained(const Dataset& test, const Dataset& train) {
   return 2 * found > test.count();
 }
 
-/// Returns the pooled images of `sites`, with each worker's shard and name if there are several.
+/// Returns the images of all `sites` as one training set. With several workers, also records their shards and names.
 AuditData pooled_data(const Sites& sites) {
   AuditData data{.train = sites.local_dataset()};
   if (sites.partition().workers() < 2) return data;
@@ -55,6 +55,7 @@ AuditData pooled_data(const Sites& sites) {
 std::string only_dataset(const std::string& path) {
   std::string found = path;
   std::error_code ignored;
+  // Prefer a training file to its test split, whichever of the two the folder lists first.
   for (const fs::directory_entry& entry : fs::directory_iterator(path, ignored))
     if (const std::string file = entry.path().string();
         file.ends_with(".safetensors") && (found == path || found == test_sibling(file)))
@@ -87,10 +88,11 @@ AuditSource single_dataset(const DataSource& data, const std::string& name) {
   return {.data = {.train = data.train, .test = data.test}, .name = name, .parts = {Provenance::Part::of(data.train)}};
 }
 
-/// Returns true if each of `given` is another one of `trained`.
-bool are_among(const std::vector<Provenance::Part>& given, std::vector<Provenance::Part> trained) {
-  for (const Provenance::Part& part : given) {
-    const auto found = std::ranges::find_if(trained, [&](const Provenance::Part& one) { return one.fits(part); });
+/// Returns true if each of `parts` matches a distinct entry of `trained`, the data that a generator was trained on.
+bool are_among(const std::vector<Provenance::Part>& parts, std::vector<Provenance::Part> trained) {
+  for (const Provenance::Part& part : parts) {
+    const auto found =
+        std::ranges::find_if(trained, [&](const Provenance::Part& candidate) { return candidate.fits(part); });
     if (found == trained.end()) return false;
     trained.erase(found);
   }
@@ -103,6 +105,7 @@ AuditSource data_without_run(const std::optional<Provenance>& provenance, const 
   if (path == kInMemory) return single_dataset(open_dataset(path, options, /*seed=*/1, frontend), path);
   const std::string found = require_data_path(path);
   if ((provenance && provenance->sites > 0) || only_dataset(found) != found) return site_data(path, options);
+  // Training had a test split. Split the data in the same way, if that reproduces the recorded training images.
   if (provenance && provenance->test_split)
     if (AuditSource split = single_dataset(load_with_test(found, /*seed=*/1, options), path);
         are_among(split.parts, provenance->data))
@@ -116,12 +119,13 @@ AuditSource all_sites_data(const Settings& settings, const std::string& path, co
   const uint64_t seed = config_of(settings).run.seed;
   const std::string folder = config_of(settings).data.sites;
   std::error_code ignored;
-  const bool own = path.empty() || fs::equivalent(path, folder, ignored);
-  const std::optional<DataSource> eval_data = own ? find_dataset(config_of(settings).data.path, options, seed, frontend)
+  const bool uses_run_data = path.empty() || fs::equivalent(path, folder, ignored);
+  const std::optional<DataSource> eval_data = uses_run_data
+                                                  ? find_dataset(config_of(settings).data.path, options, seed, frontend)
                                                   : open_dataset(path, options, seed, frontend);
-  const DataSource all = sites_data_source(open_sites(folder, options, frontend), eval_data ? &*eval_data : nullptr);
-  AuditSource source{.data = pooled_data(*all.sites), .name = folder, .parts = parts_of(*all.sites)};
-  if (all.test && !mostly_contained(*all.test, source.data.train)) source.data.test = all.test;
+  const DataSource pooled = sites_data_source(open_sites(folder, options, frontend), eval_data ? &*eval_data : nullptr);
+  AuditSource source{.data = pooled_data(*pooled.sites), .name = folder, .parts = parts_of(*pooled.sites)};
+  if (pooled.test && !mostly_contained(*pooled.test, source.data.train)) source.data.test = pooled.test;
   if (!source.data.test) source.notes.push_back("With data.sites, the held-out images come from --data or data.path.");
   return source;
 }
@@ -136,15 +140,18 @@ AuditSource partitioned_data(const Settings& settings, const Provenance& provena
   AuditSource source = single_dataset(data, name);
   if (data.sites) source.parts = parts_of(*data.sites);  // from data.site_column
   if (!are_among(source.parts, provenance.data)) return source;
-  if (data.sites)
-    source.data = pooled_data(*data.sites), source.data.test = data.test;
-  else if (const int64_t workers = config_of(settings).world.workers;
-           workers > 1 || config_of(settings).data.partition.kind == "diet")
+  // These are the images that were trained on, so the workers' shards can be reconstructed. The partition "diet" draws
+  // a subset even for a single worker.
+  if (data.sites) {
+    source.data = pooled_data(*data.sites);
+    source.data.test = data.test;
+  } else if (config_of(settings).world.workers > 1 || config_of(settings).data.partition.kind == "diet") {
     source.data.workers = detail::partition_of_run(settings, train);
+  }
   return source;
 }
 
-/// Opens the data of a run whose `settings` say where they are, unless `path` does.
+/// Opens the data of a run of `agon train`: from `path` if it is not empty, and else from the paths in `settings`.
 AuditSource data_of_local_run(const Settings& settings, const std::optional<Provenance>& provenance,
                               const std::string& path, const ReadOptions& options, const Frontend& frontend) {
   const std::string sites = config_of(settings).data.sites;
@@ -153,7 +160,8 @@ AuditSource data_of_local_run(const Settings& settings, const std::optional<Prov
   return reads_all_sites ? all_sites_data(settings, path, frontend) : site_data(path, options);
 }
 
-/// Loads the images of --unseen like `train`, which was read with `options`.
+/// Loads the held-out images at `path` (--unseen) in the same format as `train`, which was read with `options`. Drops
+/// the options that describe the layout of the training data, unless they fit these files too.
 Dataset load_unseen(const std::string& path, ReadOptions options, const Dataset& train) {
   options.labels = options.site_column = options.group_column = "";  // These describe the tables of the training data.
   if (!matches_images(path, options.images)) {
@@ -166,8 +174,8 @@ Dataset load_unseen(const std::string& path, ReadOptions options, const Dataset&
   return load_data(require_data_path(path), /*seed=*/1, options).train;
 }
 
-/// Compares `real` with what the generator was trained on, and records what the audit therefore cannot know. `folder`
-/// holds the generator.
+/// Compares `real` with the data that the generator in `folder` was trained on. Sets AuditData::unknown if it is
+/// unclear which images were trained on, and AuditData::incomplete if some training images may be missing.
 void check_provenance(AuditSource& real, const Provenance& provenance, const std::string& folder, bool has_unseen) {
   const std::vector<Provenance::Part> noted = read_site_note(folder);
   AuditData& data = real.data;

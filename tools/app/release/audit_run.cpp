@@ -25,9 +25,10 @@ struct StoredDiscriminator {
   int64_t worker;  ///< or kServer
   std::shared_ptr<const SafetensorsFile> file;
   std::string model;  ///< name in the StateRegistry
-  int64_t row, rows;
+  int64_t row;        ///< index of this discriminator among the replicas in `file`
+  int64_t rows;       ///< number of replicas in `file`
 
-  /// Returns the `count` floats of an arena.
+  /// Returns this discriminator's row of the tensor [rows, count] called `arena`, which is "weights" or "state".
   std::vector<float> read(const std::string& arena, int64_t count) const {
     std::vector<float> values(count);
     const size_t bytes = values.size() * sizeof(float);
@@ -37,7 +38,8 @@ struct StoredDiscriminator {
   }
 };
 
-/// Lists the discriminators of a checkpoint, and counts the workers whose part is `absent`.
+/// Lists the discriminators of the server and the workers in `checkpoint`. The workers' discriminators may be in
+/// separate part files. Adds to `absent` the number of workers whose part file is not on this machine.
 std::vector<StoredDiscriminator> list_discriminators(const std::filesystem::path& checkpoint, int64_t& absent) {
   std::vector<StoredDiscriminator> found;
   const auto open = [](const std::string& path) {
@@ -46,13 +48,15 @@ std::vector<StoredDiscriminator> list_discriminators(const std::filesystem::path
     return file;
   };
   const auto add = [&](const auto& file, const std::vector<int64_t>& workers, const std::string& model) {
-    for (int64_t row = 0; file->contains(model + ".weights") && row < std::ssize(workers); ++row)
-      found.push_back({workers[row], file, model, row, std::ssize(workers)});
+    if (!file->contains(model + ".weights")) return;
+    for (int64_t row = 0; row < std::ssize(workers); ++row)
+      found.push_back({.worker = workers[row], .file = file, .model = model, .row = row, .rows = std::ssize(workers)});
   };
   const auto main_file = open(checkpoint);
   for (const char* model : {"discriminator", "average discriminator"}) add(main_file, {kServer}, model);
   const nlohmann::json description = main_file->metadata_json("description");
   nlohmann::json parts = description.value("parts", nlohmann::json::array());
+  // Without part files, the main file holds all workers. An empty file name stands for it.
   if (parts.empty()) parts.push_back({{"file", ""}, {"workers", description.at(checkpoint_format::kOwners)}});
   for (const nlohmann::json& part : parts) {
     const auto workers = part.at("workers").get<std::vector<int64_t>>();
@@ -72,8 +76,8 @@ std::vector<StoredDiscriminator> list_discriminators(const std::filesystem::path
 std::string audited_checkpoint(const std::string& source, const std::string& folder) {
   if (std::filesystem::is_regular_file(source) && SafetensorsFile::open(source).kind() == FileKind::kCheckpoint)
     return source;
-  const std::vector<std::string> all = list_checkpoints(checkpoint_folder(folder));
-  return all.empty() ? "" : all.back();
+  const std::vector<std::string> checkpoints = list_checkpoints(checkpoint_folder(folder));
+  return checkpoints.empty() ? "" : checkpoints.back();
 }
 
 /// Returns true if the workers have exchanged discriminators or their gradients.
@@ -83,6 +87,8 @@ bool shares_discriminators(const nlohmann::json& summary) {
   });
 }
 
+/// Loads at most `max` discriminators from `checkpoint` into `run`, for membership inference. Prefers the server's, and
+/// then those of the workers with the smallest shards. Explains in `run.note` if some are left out.
 void load_discriminators(AuditRun& run, const std::string& checkpoint, const std::string& folder,
                          const nlohmann::json& summary, const AuditData& data, int64_t max) {
   int64_t absent = 0;
@@ -100,10 +106,10 @@ void load_discriminators(AuditRun& run, const std::string& checkpoint, const std
   const bool knows_shards = shards == summary.at("workers").get<int64_t>();
   run.own_shards = knows_shards && !shares_discriminators(summary);
   if (knows_shards)
-    std::ranges::stable_sort(stored, {}, [&](const StoredDiscriminator& one) {
-      if (one.worker < kServer || one.worker >= shards)
-        fail(ErrorCode::kData, "{} lists worker {}, but the run has {} workers", checkpoint, one.worker, shards);
-      return one.worker == kServer ? 0 : data.workers.shards[one.worker].size();
+    std::ranges::stable_sort(stored, {}, [&](const StoredDiscriminator& entry) {
+      if (entry.worker < kServer || entry.worker >= shards)
+        fail(ErrorCode::kData, "{} lists worker {}, but the run has {} workers", checkpoint, entry.worker, shards);
+      return entry.worker == kServer ? 0 : data.workers.shards[entry.worker].size();
     });
   if (std::ssize(stored) > max) {
     run.note += fmt::format("{}{} of {} discriminators were attacked; --max-workers {} includes all.",
@@ -122,12 +128,12 @@ void load_discriminators(AuditRun& run, const std::string& checkpoint, const std
   if (gan.generator.condition()) fail(ErrorCode::kUsage, "they take attributes or other conditions");
   run.network = gan.discriminator;
   run.batch = gan.batch;
-  for (const StoredDiscriminator& one : stored) {
-    const std::string name = one.worker == kServer ? "the server"
-                             : knows_shards        ? data.worker_name(one.worker)
-                                                   : fmt::format("worker {}", one.worker);
-    run.discriminators.push_back(
-        {one.worker, name, one.read("weights", run.network->parameters()), one.read("state", run.network->state())});
+  for (const StoredDiscriminator& entry : stored) {
+    std::string name = "the server";
+    if (entry.worker != kServer)
+      name = knows_shards ? data.worker_name(entry.worker) : fmt::format("worker {}", entry.worker);
+    run.discriminators.push_back({entry.worker, name, entry.read("weights", run.network->parameters()),
+                                  entry.read("state", run.network->state())});
   }
 }
 

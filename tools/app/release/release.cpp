@@ -44,7 +44,8 @@ json teacher_hash(const Generator& generator) {
   return generator.teacher() ? json(weights_hash(generator.teacher()->weights())) : json();
 }
 
-/// Returns what a card says about an audit. It has no names and no paths.
+/// Returns the JSON record of an audit that is stored for the model card: the verdict, its reasons, the number of
+/// samples, and the hashes of the audited weights. It contains no names or paths, so that it can be published.
 json verdict_record(const Generator& generator, const Audit& audit) {
   json record = {{"weights_hash", weights_hash(generator.weights())},
                  {"teacher_hash", teacher_hash(generator)},
@@ -55,7 +56,7 @@ json verdict_record(const Generator& generator, const Audit& audit) {
   return record;
 }
 
-/// Returns the JSON object in a file that may come from anybody, or an empty one.
+/// Parses `file` as untrusted JSON. Returns an empty object if the file is missing or does not hold an object.
 json stored_object(const fs::path& file) {
   const json stored = fs::is_regular_file(file) ? parse_untrusted_json(read_text(file)) : json();
   read_format(stored, file);
@@ -69,16 +70,18 @@ json run_failure(const std::string& source) {
   return stored_object(folder_holding(source) / "summary.json").value("collapse", json());
 }
 
-/// Returns the verdict_record() of `generator` that a run, a site or a model in `folder` has, or null. Only "fail" also
-/// holds with a teacher that was not audited.
+/// Returns the verdict_record() that `folder` holds for the weights of `generator`, or null. If the generator has a
+/// teacher, the record must be for that teacher too, unless its verdict is "fail".
 json stored_verdict(const Folder& folder, const Generator& generator) {
   for (const json& record :
-       {stored_object(folder / kVerdictFile), stored_object(folder / "config.json").value("audit", json())})
-    if (record.is_object() && record.value("weights_hash", json()) == weights_hash(generator.weights()) &&
-        record.value("verdict", json()).is_string() && record.value("reasons", json()).is_array() &&
-        (record.at("verdict") == name(Verdict::kFail) || !generator.teacher() ||
-         record.value("teacher_hash", json()) == teacher_hash(generator)))
-      return record;
+       {stored_object(folder / kVerdictFile), stored_object(folder / "config.json").value("audit", json())}) {
+    if (!record.is_object() || record.value("weights_hash", json()) != weights_hash(generator.weights())) continue;
+    const bool is_well_formed =
+        record.value("verdict", json()).is_string() && record.value("reasons", json()).is_array();
+    if (!is_well_formed) continue;
+    if (record.at("verdict") == name(Verdict::kFail)) return record;
+    if (!generator.teacher() || record.value("teacher_hash", json()) == teacher_hash(generator)) return record;
+  }
   return nullptr;
 }
 
@@ -94,7 +97,8 @@ int64_t audited_samples(const json& record) {
                                                                                 : 0;
 }
 
-/// Returns why a result of stored_verdict() overrules `audit`, or "". It does if it is "review", and has more samples.
+/// Returns a message if the earlier audit in `record` overrules `audit`, and "" otherwise. An earlier audit does so if
+/// its verdict was "review" and it checked more samples.
 std::string earlier_review_text(const json& record, const Audit& audit) {
   if (audited_samples(record) <= audit.samples.count() || record.at("verdict") != name(Verdict::kReview)) return "";
   const json& reasons = record.at("reasons");
@@ -132,7 +136,7 @@ std::string markdown_text(const json& text) {
   return escaped;
 }
 
-/// Returns the rows of the card's table.
+/// Returns the Markdown table of the model card that describes the training data: size, shape, classes and warnings.
 std::string data_rows(const SamplingSpec& spec, const std::optional<Provenance>& provenance) {
   std::string rows = "| | |\n| --- | --- |\n";
   const auto add = [&](const char* title, const std::string& text) {
@@ -159,6 +163,7 @@ std::string data_rows(const SamplingSpec& spec, const std::optional<Provenance>&
   return rows;
 }
 
+/// Returns the section "Audit" of the model card for a verdict_record(), which is null if there was no audit.
 std::string audit_section(const json& record) {
   if (record.is_null())
     return "**These weights have not been audited.** Their samples may copy training images; `agon audit` looks for "
@@ -175,7 +180,8 @@ std::string audit_section(const json& record) {
   return text;
 }
 
-/// Takes the teacher from `generator` if it has seen the data of several sites, unless that `is_requested`.
+/// Removes the teacher from `generator`, with a warning, if it was trained on the data of several sites. Keeps it if
+/// the user has passed --with-teacher (`is_requested`).
 void withhold_federated_teacher(Generator& generator, bool is_requested, const Frontend& frontend) {
   if (!generator.teacher() || is_requested || !is_federated(generator.spec().provenance)) return;
   frontend.print(
@@ -185,7 +191,8 @@ void withhold_federated_teacher(Generator& generator, bool is_requested, const F
   generator.set_teacher(nullptr);
 }
 
-/// Writes the files of save_model(). `contents` is a further section of the card.
+/// Writes a model folder: model.safetensors, the teacher if there is one, config.json and the model card README.md.
+/// `verdict` is a verdict_record() or null, and `contents` is Markdown to add to the card after the audit's section.
 void write_model(const Generator& generator, const std::string& folder, const std::string& description,
                  const json& verdict, bool failed_final_check, std::string contents, const Frontend& frontend) {
   const SamplingSpec& spec = generator.spec();
@@ -257,7 +264,8 @@ std::string checksums_of(const fs::path& folder) {
   return text;
 }
 
-/// Owns a hidden folder beside `target`, in which its contents are made. It replaces what a killed process has left.
+/// Owns a hidden temporary folder beside `target`, which commit() renames to `target`. A lock keeps other processes
+/// out, and a draft that a killed process has left behind is deleted.
 class DraftFolder {
  public:
   explicit DraftFolder(const fs::path& target)
@@ -307,8 +315,8 @@ AuditResult write_audited_release(Generator& generator, AuditArguments arguments
     result.audit.add_reason(Verdict::kReview,
                             "The check at the end of training found the generator or its teacher unusable.");
   const Audit& found = result.audit;
-  if (found.verdict >= (arguments.fail_on == "review" ? Verdict::kReview : Verdict::kFail) ||
-      result.filtered->kept == 0)
+  const Verdict threshold = arguments.fail_on == "review" ? Verdict::kReview : Verdict::kFail;
+  if (found.verdict >= threshold || result.filtered->kept == 0)
     fail(ErrorCode::kVerdict, "nothing was released, because the audit's verdict is {}: {} agon audit shows the images",
          name(found.verdict), found.reasons.empty() ? "All samples are copies." : found.reasons.front().text);
 
@@ -316,8 +324,12 @@ AuditResult write_audited_release(Generator& generator, AuditArguments arguments
   const bool had_teacher = generator.teacher() != nullptr;
   const json record = verdict_record(generator, found);
   withhold_federated_teacher(generator, options.with_teacher, frontend);
-  if (generator.teacher() &&
-      (options.with_teacher ? attack && attack->flagged() : !attack || attack->flagged() || attack->inconclusive())) {
+  // A teacher that membership inference has flagged is never released. --with-teacher allows an unproven one.
+  const auto teacher_may_leak = [&] {
+    if (attack && attack->flagged()) return true;
+    return !options.with_teacher && (!attack || attack->inconclusive());
+  };
+  if (generator.teacher() && teacher_may_leak()) {
     frontend.print("agon: warning: the release has no {}, because the audit could not rule out that it leaks\n",
                    kTeacherFile);
     generator.set_teacher(nullptr);
@@ -364,7 +376,7 @@ void record_verdict(const std::string& source, const Generator& generator, const
                     const Frontend& frontend) try {
   const Folder folder = folder_holding(source);
   if (!folder.has("config.toml") && read_site_note(folder.path()).empty()) return;
-  read_json_file(folder / kVerdictFile);  // Throws for a newer one, which must stay.
+  read_json_file(folder / kVerdictFile);  // Throws if the file has a newer format, so that it is not replaced.
   if (audit.verdict != Verdict::kFail && has_failed(folder, generator))
     return frontend.print("agon: warning: {}\n", earlier_failure_text(folder));
   // An audit of fewer samples replaces the record only with a worse verdict.
@@ -395,10 +407,11 @@ void save_model(const std::string& source, const std::string& folder, const Mode
   show_model_text(generator.spec(), frontend);
   const Folder origin = folder_holding(source);
   const json verdict = stored_verdict(origin, generator);
-  const json earlier =
+  const json earlier_description =
       origin.has("model.safetensors") ? stored_object(origin / "config.json").value("description", json()) : json();
   write_model(generator, folder,
-              options.description.empty() && earlier.is_string() ? earlier.get<std::string>() : options.description,
+              options.description.empty() && earlier_description.is_string() ? earlier_description.get<std::string>()
+                                                                             : options.description,
               verdict, !run_failure(source).is_null(), "", frontend);
   if (verdict.is_null() || verdict.at("verdict") != "pass")
     frontend.print("agon: warning: {}, and the model card says so\n",

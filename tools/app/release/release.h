@@ -8,7 +8,7 @@
 
 namespace agon::app {
 
-/// Returns what config.json says about a generator: its inputs, outputs and provenance.
+/// Returns the contents of a model folder's config.json: the generator's inputs, outputs and provenance.
 nlohmann::json model_config(const SamplingSpec& spec);
 
 /// Records the verdict of an audit of `generator` in the run's or site's folder that holds `source`, for save_model().
@@ -41,13 +41,13 @@ struct ReleaseResult {
   nlohmann::json to_json() const;
 };
 
-/// Creates `folder` with what save_model() writes for the generator `arguments.source`, samples, and SHA256SUMS. The
-/// folder appears whole or not at all. Throws like save_model() and audit().
-///
-/// The generator is audited first. The folder holds the audited samples that are not copies, and audit.html
-/// without images. It holds the teacher only if the attack on that finds no leak; see ModelFolderOptions. Throws
-/// Error(kVerdict) if this or an earlier verdict is "fail", or if it reaches `arguments.fail_on`. The verdict is at
-/// best "review" if an earlier audit of more samples says so, or if no audit has had kMinAuditSamples.
+/// Audits the generator `arguments.source`, and creates `folder` atomically. The folder holds the files of
+/// save_model(), the audited samples that are not copies, audit.html without images, and SHA256SUMS. It holds the
+/// teacher only if membership inference finds no leak in it; see ModelFolderOptions.
+/// The verdict is at best "review" if an earlier audit of more samples gave "review", or if no audit has checked
+/// kMinAuditSamples samples.
+/// Throws Error(kVerdict) if this or an earlier verdict is "fail", or if the verdict reaches `arguments.fail_on`.
+/// Otherwise throws like save_model() and audit().
 ReleaseResult release(AuditArguments arguments, const std::string& folder, const ModelFolderOptions& options,
                       const AuditPageWriter& write_page, const Frontend& frontend);
 

@@ -24,7 +24,8 @@
 namespace agon::app {
 namespace {
 
-/// Reads files one by one, because new images have no layout, and may differ in size.
+/// Reads the input images (conditions) of an image-to-image model in the way that its training data were read. Unlike a
+/// dataset reader, it reads each file on its own, because new inputs follow no folder layout and may differ in size.
 class ConditionReader {
  public:
   ConditionReader(const SampleArguments& arguments, const SamplingSpec& spec, bool takes_any_size,
@@ -40,6 +41,7 @@ class ConditionReader {
     choose_masks();
   }
 
+  /// Returns the first `count` images. Throws Error(kData) if there are none, or for a bad file without --skip-bad.
   std::vector<ConditionImage> list(int64_t count) {
     const ReadingReport report(options_);
     check_links_below(arguments_.conditions, options_);
@@ -75,12 +77,14 @@ class ConditionReader {
   }
 
  private:
+  /// Returns `path` without its extension. The double extension .nii.gz is removed as a whole.
   static std::string stem_of(std::filesystem::path path) {
     if (path.replace_extension().extension() == ".nii") path.replace_extension();
     return path;
   }
 
-  /// Counts the images, and the folders with a suffix, that a result named by a stem could be mistaken for.
+  /// Counts how often each lowercase stem occurs among the images, and among folders whose names have an extension. An
+  /// output is named after its input's stem, so append() keeps the extension if a stem occurs more than once.
   void count_stems(const FileTree& tree) {
     for (const FileTree::File& file : tree.files) {
       if (has_image_suffix(file.path)) ++stems_[ascii_lower(stem_of(file.path))];
@@ -90,9 +94,10 @@ class ConditionReader {
     }
   }
 
-  /// Renames the images whose names are still equal apart from case, without taking that of another.
+  /// Makes the names of `images` unique, ignoring case, by appending _2, _3, ... to repeated names.
   void number_equal_names(std::vector<ConditionImage>& images) const {
-    std::set<std::string> taken, seen;
+    std::set<std::string> taken;  // all names, which a numbered name must avoid
+    std::set<std::string> seen;
     for (const ConditionImage& image : images) taken.insert(ascii_lower(image.name));
     for (ConditionImage& image : images) {
       if (seen.insert(ascii_lower(image.name)).second) continue;
@@ -102,7 +107,8 @@ class ConditionReader {
     }
   }
 
-  /// Takes those of the run's options that say how pixels are read. They grant no rights.
+  /// Sets options_ from the run's settings that say how pixels are read, overridden by the user's flags. Settings that
+  /// allow access to other files, such as data.root, are not taken from the run.
   void choose_options() {
     std::vector<std::string> assignments{fmt::format("data.slice_axis={}", spec_.pixels.slice_axis),
                                          fmt::format("data.depth={}", spec_.pixels.depth)};
@@ -122,26 +128,35 @@ class ConditionReader {
       options_.window = WindowOfEachFile();
     options_.hold_out = false;
     pattern_ = std::exchange(options_.images, "");
-    const std::string data = recorded("path"), half = recorded("paired");
+    const std::string data = recorded("path");
+    const std::string half = recorded("paired");
     const bool was_paired = options_.paired.empty() && (half == "left" || half == "right");
     const bool is_training_data = std::filesystem::is_directory(data) && !leaves_folder(arguments_.conditions, data);
-    if (was_paired) (is_training_data ? options_.paired : unstated_half_) = half;
+    // The run trained on side-by-side pairs. Its own files are known to be such pairs, but new files may not be.
+    if (was_paired && is_training_data)
+      options_.paired = half;
+    else if (was_paired)
+      unstated_half_ = half;
+    // The run's pattern for conditions is relative to its data folder, so it applies only to that very folder.
     if (pattern_.empty() && is_training_data && !leaves_folder(data, arguments_.conditions))
       pattern_ = recorded("conditions");
   }
 
+  /// Decides whether images keep their own size. By default, they do if the caller `takes_any_size` and the model has
+  /// trained on random crops or changes the size, as in super-resolution.
   void choose_size(bool takes_any_size) {
     if (!takes_any_size && !arguments_.size.empty())
       fail(ErrorCode::kUsage, "--size is for a folder of translated images; end --out in /, and remove --interpolate");
     const Shape& output = spec_.network->output();
     const bool has_learned_patches =
         options_.resize == Resize::kRandomCrop || output.height != input_.height || output.width != input_.width;
-    if (arguments_.size == kOriginalSize || (takes_any_size && arguments_.size.empty() && has_learned_patches))
-      options_.size = options_.width = 0;
+    const bool keeps_size_by_default = takes_any_size && arguments_.size.empty() && has_learned_patches;
+    if (arguments_.size == kOriginalSize || keeps_size_by_default) options_.size = options_.width = 0;
     if (options_.resize == Resize::kRandomCrop) options_.resize.reset();
   }
 
-  /// Decides whether the files are masks: a program's data had some, with as many channels as the input.
+  /// Decides whether the files are read as segmentation masks, and if so sets mask_values_. They are if the model's
+  /// file records mask values that encode to as many channels as its input has, unless the user passes --masks none.
   void choose_masks() {
     const std::string masks = std::exchange(options_.masks, "");
     if (!masks.empty() && masks != "none")
@@ -157,25 +172,29 @@ class ConditionReader {
       return;
     }
     frontend_.print("agon: reading the files as masks, which the run's data had; --masks none reads them as images\n");
-    options_.keeps_generated = true;  // As among samples, one mask may well be mostly foreground.
+    options_.keeps_generated = true;  // Read as for generated samples, where a mask may be mostly foreground.
     if (mask_values_.size() > 2 && options_.mask_classes.empty()) {  // One mask need not have all classes.
       options_.mask_classes.assign(mask_values_.begin(), mask_values_.end());
       if (mask_values_.back() != kIgnoredPixel) options_.mask_ignore.push_back(kIgnoredPixel);
     }
-    std::iota(mask_values_.begin(), mask_values_.end(), 0);  // as they are decoded
+    std::iota(mask_values_.begin(), mask_values_.end(), 0);  // Decoded masks hold the class indices 0, 1, ...
   }
 
-  /// Throws Error(kData) if the file `name` has the shape of a pair like those of the run, and nobody has said what it
-  /// is.
+  /// Throws Error(kData) if the file `name` looks like a side-by-side pair, as the run's training images were, and the
+  /// user has not said with --paired how to read it.
   void check_is_single(const ImageHeader& header, const std::string& name) const {
-    if (!unstated_half_.empty() && header.width * input_.height == 2 * header.height * input_.width)
+    const auto has_double_aspect_ratio = [&] {
+      return header.width * input_.height == 2 * header.height * input_.width;
+    };
+    if (!unstated_half_.empty() && has_double_aspect_ratio())
       fail(ErrorCode::kData,
            "{} is twice as wide as the model's input, like the pairs that it was trained on; pass --paired {} to read "
            "that half, or --paired no to read all of it",
            name, unstated_half_);
   }
 
-  /// Returns the channels with which a file is read. It may be a whole sample, whose last channels are the condition.
+  /// Returns the number of channels to convert a file to, or 0 to keep those that it has. A file may hold either the
+  /// condition alone, or a whole training sample, whose last channels are the condition.
   int64_t channels_of(const ImageHeader& header) const {
     if (!mask_values_.empty()) return 1;
     if (header.has_bands || header.stacked > 1 || options_.depth > 0) return 0;
@@ -194,15 +213,16 @@ class ConditionReader {
     check_is_single(header, name);
     ReadOptions options = options_;
     options.channels = channels_of(header);
+    // An intensity window applies only to images with more than 8 bits per value.
     if (!header.deep && options.fixed_window()) options.window = std::monostate();
-    const auto read = [&](const std::filesystem::path&, const ReadOptions& with) {
+    const auto read = [&](const std::filesystem::path&, const ReadOptions& read_options) {
       ImageFiles files{.name = tree->name,
                        .train = {{.name = name, .mask = mask_values_.empty() ? "" : name}},
                        .read = [tree](const std::string& file) {
                          return tree->read(file.substr(std::min(file.size(), tree->prefix.size())), SIZE_MAX);
                        }};
-      return mask_values_.empty() ? read_image_files(std::move(files), with)
-                                  : require_import("reading masks").read_paired_files(std::move(files), with);
+      return mask_values_.empty() ? read_image_files(std::move(files), read_options)
+                                  : require_import("reading masks").read_paired_files(std::move(files), read_options);
     };
     const auto whole = std::make_shared<const RawSplit>(read_raw({.read = read}, name, options).train);
     const std::shared_ptr<const RawSplit> split = whole->conditions ? whole->conditions : whole;
@@ -221,14 +241,15 @@ class ConditionReader {
     }
   }
 
+  /// Throws Error(kData) if the decoded file `name` has too many mask classes, or channels that the model cannot take.
   void check(const RawSplit& split, const std::string& name) const {
     if (const size_t classes = split.annotations.mask_values.size(); classes > mask_values_.size())
       fail(ErrorCode::kData,
            "expected at most {} classes in the mask {}, as in training, found {}; list them with --mask-classes",
            mask_values_.size(), name, classes);
     const int64_t channels = split.channels;
-    if (mask_values_.empty() && channels != input_.channels &&
-        (spec_.condition_channels == 0 || channels != spec_.sample.channels))
+    const bool is_whole_sample = spec_.condition_channels != 0 && channels == spec_.sample.channels;
+    if (mask_values_.empty() && channels != input_.channels && !is_whole_sample)
       fail(ErrorCode::kData, "expected {} channels in {}, as the model takes, found {}; convert the file",
            input_.channels, name, channels);
   }
@@ -243,7 +264,7 @@ class ConditionReader {
   ReadOptions options_;
   std::vector<uint8_t> mask_values_;      // empty unless the files are masks
   std::map<std::string, int64_t> stems_;  // see count_stems()
-  std::string pattern_;                   // of the files to read; empty: all
+  std::string pattern_;                   // path pattern of the files to read; empty: all files
   std::string unstated_half_;             // data.paired of the run, if it may or may not apply to these files
 };
 

@@ -31,6 +31,7 @@
 namespace agon::app {
 namespace {
 
+/// Converts `arguments` to the settings that an Evaluator takes. The real data are read as the source's run read them.
 Settings eval_settings(const EvalArguments& arguments) {
   Settings settings;
   settings.declare({{"data.path", "\"\"", "the real data"}, {"run.seed", "1", "seed"}});
@@ -69,10 +70,13 @@ struct StatisticsFile {
     std::map<std::string, NamedArray> arrays;
     for (const NamedArray& array : parse_npz({file->bytes(), file}, path)) arrays[array.name] = array;
     if (!arrays.contains("mu") || !arrays.contains("sigma")) return std::nullopt;
-    const NamedArray &mu = arrays["mu"], &sigma = arrays["sigma"], &hash = arrays["extractor_hash"];
+    const NamedArray& mu = arrays["mu"];
+    const NamedArray& sigma = arrays["sigma"];
+    const NamedArray& hash = arrays["extractor_hash"];
     constexpr int64_t kMaxWidth = 8192;
-    if (!mu.type.is_float() || !sigma.type.is_float() || mu.shape.size() != 1 || mu.size() < 1 ||
-        mu.size() > kMaxWidth || sigma.shape != std::vector{mu.size(), mu.size()})
+    const bool is_mean = mu.type.is_float() && mu.shape.size() == 1 && mu.size() >= 1 && mu.size() <= kMaxWidth;
+    const bool are_moments = is_mean && sigma.type.is_float() && sigma.shape == std::vector{mu.size(), mu.size()};
+    if (!are_moments)
       fail(ErrorCode::kData, "expected floats mu [D] and sigma [D, D] in {}, got {} and {}", path, mu.text(),
            sigma.text());
     const auto numbers = [&](const NamedArray& array) {
@@ -97,7 +101,8 @@ struct StatisticsFile {
   }
 };
 
-/// Computes the Frechet distance of the source's images from the statistics of real ones.
+/// Computes the Fréchet distance between the samples of `arguments.source`, a generator or a dataset, and the saved
+/// feature statistics `real`. Throws Error(kData) if these come from another feature extractor.
 Scores compare_with_statistics(const EvalArguments& arguments, const EvaluationOptions& options,
                                const StatisticsFile& real, const ReadOptions& reading, const Frontend& frontend) {
   if (arguments.all || !arguments.save_stats.empty())
@@ -105,7 +110,7 @@ Scores compare_with_statistics(const EvalArguments& arguments, const EvaluationO
   const auto device = open_device(arguments.device);
   Progress progress(frontend);
   Scores scores{.split = "all"};
-  const auto open = [&](const Shape& shape) {
+  const auto checked_extractor = [&](const Shape& shape) {
     FeatureExtractor extractor = open_extractor(device, options, shape);
     extractor.watch(progress.extractor_watch());
     scores.describe(extractor);
@@ -122,14 +127,14 @@ Scores compare_with_statistics(const EvalArguments& arguments, const EvaluationO
     std::vector<int32_t> labels(options.samples);
     for (int64_t i = 0; i < options.samples; ++i)
       labels[i] = static_cast<int32_t>(i % std::max<int64_t>(1, generator.spec().classes));
-    output = open(generator.spec().sample)
+    output = checked_extractor(generator.spec().sample)
                  .extract(generator.images(labels, arguments.seed, RandomStream::kEvaluation, 0), options.samples);
   } else {
-    ReadOptions whole = reading;
-    whole.hold_out = false;
-    const Dataset samples = quantize(open_dataset(arguments.source, whole, arguments.seed, frontend)).train;
+    ReadOptions without_split = reading;
+    without_split.hold_out = false;
+    const Dataset samples = quantize(open_dataset(arguments.source, without_split, arguments.seed, frontend)).train;
     const std::vector<int32_t> indices = evaluation_indices(samples, arguments.samples.value_or(samples.count()));
-    output = open({samples.height(), samples.width(), samples.channels()}).extract(samples, indices);
+    output = checked_extractor({samples.height(), samples.width(), samples.channels()}).extract(samples, indices);
   }
   if (output.width != real.statistics.width)
     fail(ErrorCode::kData,
@@ -145,7 +150,8 @@ Scores compare_with_statistics(const EvalArguments& arguments, const EvaluationO
 
 std::string default_extractor(const Dataset& real, const std::string& without, const Frontend& frontend) {
   const int64_t side = std::min(real.height(), real.width());
-  if (real.is_float() || !(real.channels() == 3 ? side >= 16 : real.channels() == 1 && side >= 32)) return "";
+  const bool is_large_enough = (real.channels() == 3 && side >= 16) || (real.channels() == 1 && side >= 32);
+  if (real.is_float() || !is_large_enough) return "";
   const std::string reason = model_problem(kDinov2);
   if (reason.empty()) return kDinov2;
   frontend.print("agon: {}: {}\n", without, reason);
@@ -161,16 +167,19 @@ Scores evaluate(const EvalArguments& arguments, const Frontend& frontend) {
   check_not_overwriting(arguments.save_stats, arguments.source);
   check_may_replace(arguments.save_stats, frontend, datasets_of(arguments.source, {arguments.data}));
   ReadOptions options = read_options(settings);
+  // --data may name saved feature statistics instead of real images.
   if (const std::optional<StatisticsFile> real = StatisticsFile::read(arguments.data)) {
     if (arguments.extractor.empty()) settings.set_text("eval.extractor", kDinov2);
     return compare_with_statistics(arguments, settings.get<EvaluationOptions>(), *real, options, frontend);
   }
   const auto device = open_device(arguments.device);
   std::optional<Generator> generator;
-  const auto open = [&] { generator.emplace(open_generator(device, arguments.source, frontend, arguments.mean)); };
-  if (holds_generator(arguments.source) ||
-      !run_folder_of(arguments.source).empty()) {  // Real images of mixed sizes get the generator's size.
-    open();
+  const auto load_generator = [&] {
+    generator.emplace(open_generator(device, arguments.source, frontend, arguments.mean));
+  };
+  if (holds_generator(arguments.source) || !run_folder_of(arguments.source).empty()) {
+    // Load the generator first, so that real images of mixed sizes can be read at the generator's size.
+    load_generator();
     options.default_height = generator->spec().sample.height;
     options.default_width = generator->spec().sample.width;
     options.condition_channels = generator->spec().condition_channels;
@@ -211,7 +220,7 @@ Scores evaluate(const EvalArguments& arguments, const Frontend& frontend) {
       settings.set_integer("eval.samples", std::min<int64_t>(generated->count(), 1'000'000));
     return make_evaluator(data)->evaluate(*generated);
   }
-  if (!generator) open();
+  if (!generator) load_generator();
   check_comparable(data.train, generator->spec());
   warn_about_other_data(run_folder_of(arguments.source), generator->spec(), data.train);
   const DataSource real = rescale(data, generator->spec().units);

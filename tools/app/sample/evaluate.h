@@ -21,8 +21,9 @@ struct EvalArguments {
   std::string device = "auto";
 };
 
-/// Returns the name of DINOv2 if it suits the `real` images, which it does unless they are tiny and gray, or else "".
-/// If the model cannot be had, prints `without` and the reason, and returns "".
+/// Returns the name of DINOv2 if it suits the `real` images, and "" otherwise. It suits RGB images of at least 16 x 16
+/// pixels, and gray images of at least 32 x 32. If the model is unavailable, for example because the download fails,
+/// prints the message `without` and the reason, and returns "".
 std::string default_extractor(const Dataset& real, const std::string& without, const Frontend& frontend);
 
 /// Scores `source` against real data. Throws Error(kUsage) for bad arguments, and Error(kData) if the two do not match.

@@ -53,10 +53,12 @@ void append_rows(const LabeledLatents& from, int64_t first, int64_t count, Label
   append(from.labels, to.labels);
 }
 
-/// Returns the images at `path` as floats in [-1, 1], in the shape of a generator's samples.
+/// Loads the images at `path` for project(), each as floats [H, W, C] in [-1, 1] with the shape of the generator's
+/// samples. Throws Error(kData) if they are missing or do not fit.
 std::vector<std::vector<float>> load_targets(const std::string& path, const SamplingSpec& spec) {
   if (!std::filesystem::exists(path)) fail(ErrorCode::kData, "there is no image file or folder {}", path);
   const auto [height, width, channels] = spec.sample;
+  // load_samples() converts images to the format of a reference dataset, so build one with a single blank sample.
   const std::vector<float> zeros(spec.sample.size());
   DatasetContents like{.name = "the training data",
                        .count = 1,
@@ -74,14 +76,20 @@ std::vector<std::vector<float>> load_targets(const std::string& path, const Samp
     fail(ErrorCode::kData, "expected images of {} in {}, found {}", spec.sample.text(), path,
          data ? Shape{data->height(), data->width(), data->channels()}.text() : "a generator");
   const int64_t size = spec.sample.size();
+  const int64_t area = height * width;
   std::vector<std::vector<float>> targets(data->count(), zeros);
-  for (int64_t i = 0; i < data->count() * size; ++i)
-    targets[i / size][i % (height * width) * channels + i % size / (height * width)] =
+  for (int64_t i = 0; i < data->count() * size; ++i) {  // from [N, C, H, W] to [N][H, W, C]
+    const int64_t image = i / size;
+    const int64_t channel = i % size / area;
+    const int64_t pixel = i % area;
+    targets[image][pixel * channels + channel] =
         data->is_float() ? data->floats()[i] : static_cast<float>(data->images()[i]) / 127.5f - 1;
+  }
   return targets;
 }
 
-/// Returns the model whose features project() compares, or "".
+/// Returns the pretrained model whose features project() compares, or "" to compare only pixels. Without a `wanted`
+/// model, chooses the default backbone for gray or RGB images of at least 32 x 32, if it is available.
 std::string projection_extractor(const std::string& wanted, const SamplingSpec& spec, const Frontend& frontend) {
   if (!wanted.empty()) return wanted == "none" ? "" : wanted;
   const auto [height, width, channels] = spec.sample;
@@ -122,17 +130,19 @@ LabeledLatents read_latents(const std::string& path, const SamplingSpec& spec, s
   if (!vectors || vectors->shape.empty() || vectors->size() < 1)
     fail(ErrorCode::kData, "expected an array \"latents\" [n, {}] in {}, as agon sample and agon project write it",
          spec.latent, path);
-  const int64_t all = vectors->shape[0], rows = count.value_or(all);
-  if (rows > all)
-    fail(ErrorCode::kUsage, "--count is {}, but {} has {} latent vectors; remove --count", rows, path, all);
-  LabeledLatents result{{read_rows(*vectors, {all, spec.latent}, rows, path)}};
+  const int64_t stored_rows = vectors->shape[0];
+  const int64_t rows = count.value_or(stored_rows);
+  if (rows > stored_rows)
+    fail(ErrorCode::kUsage, "--count is {}, but {} has {} latent vectors; remove --count", rows, path, stored_rows);
+  LabeledLatents result{{read_rows(*vectors, {stored_rows, spec.latent}, rows, path)}};
   if (const int64_t columns = std::ssize(spec.annotations.attributes); columns > 0 && find("attributes"))
-    result.latents.attributes = read_rows(*find("attributes"), {all, columns}, rows, path);
-  const NamedArray* labels = find("latent_labels") ? find("latent_labels")
-                             : find("labels")      ? find("labels")
-                                                   : find("arr_1");
+    result.latents.attributes = read_rows(*find("attributes"), {stored_rows, columns}, rows, path);
+  // If a teacher has relabeled the samples, `latent_labels` holds the classes that the generator was given.
+  const NamedArray* labels = find("latent_labels");
+  if (!labels) labels = find("labels");
+  if (!labels) labels = find("arr_1");
   if (!labels || spec.classes == 0) return result;
-  for (const float label : read_rows(*labels, {all}, rows, path)) {
+  for (const float label : read_rows(*labels, {stored_rows}, rows, path)) {
     if (label < 0 || label >= static_cast<float>(spec.classes) || label != std::floor(label))
       fail(ErrorCode::kData, "expected labels from 0 to {}, found {} in {}", spec.classes - 1, label, path);
     result.labels.push_back(static_cast<int32_t>(label));
@@ -158,16 +168,19 @@ LabeledLatents rows_of(const LabeledLatents& inputs, int64_t first, int64_t coun
 }
 
 LabeledLatents interpolate(const LabeledLatents& from, const LabeledLatents& to, int64_t steps) {
-  const int64_t count = std::ssize(from.labels), size = std::ssize(from.latents.vectors) / count;
+  const int64_t count = std::ssize(from.labels);
+  const int64_t size = std::ssize(from.latents.vectors) / count;
   LabeledLatents paths;
   for (int64_t row = 0; row < count; ++row) {
-    const float *a = &from.latents.vectors[row * size], *b = &to.latents.vectors[row * size];
+    const float* a = &from.latents.vectors[row * size];
+    const float* b = &to.latents.vectors[row * size];
     const auto dot = [&](const float* x, const float* y) { return std::inner_product(x, x + size, y, 0.0); };
     const double angle = std::acos(std::clamp(dot(a, b) / std::sqrt(dot(a, a) * dot(b, b)), -1., 1.));
-    // Vectors that are zero or parallel span no circle.
+    // Spherical interpolation is undefined for zero or parallel vectors, so these are interpolated linearly.
     const auto weight = [&](double t) { return std::sin(angle) > 1e-3 ? std::sin(t * angle) / std::sin(angle) : t; };
     for (int64_t step = 0; step < steps; ++step) {
       const double t = static_cast<double>(step) / static_cast<double>(steps - 1);
+      // Copy the row of the nearer end for its label and attributes, and then overwrite its latent vector.
       append_rows(t < 0.5 ? from : to, row, 1, paths);
       std::transform(a, a + size, b, paths.latents.vectors.end() - size,
                      [&](double x, double y) { return static_cast<float>(weight(1 - t) * x + weight(t) * y); });
@@ -207,10 +220,10 @@ nlohmann::json project(const ProjectArguments& arguments, const Frontend& fronte
   const std::string stage = fmt::format("projecting {} {}", targets.size(), targets.size() == 1 ? "image" : "images");
   for (const std::vector<float>& target : targets) {
     progress.show_stage(stage, static_cast<double>(found.labels.size()) / static_cast<double>(targets.size()));
-    const Projection one = projector.project(target, arguments.steps);
-    append_rows({one.latents, {one.label}}, 0, 1, found);
-    result["psnr"].push_back(one.psnr);
-    if (spec.classes > 0) result["labels"].push_back(names_of_classes(spec)[one.label]);
+    const Projection projection = projector.project(target, arguments.steps);
+    append_rows({projection.latents, {projection.label}}, 0, 1, found);
+    result["psnr"].push_back(projection.psnr);
+    if (spec.classes > 0) result["labels"].push_back(names_of_classes(spec)[projection.label]);
   }
   progress.show_stage(stage, 1);
   write_latents(arguments.out, found, spec);

@@ -27,8 +27,9 @@ void write_latents(const std::string& path, const LabeledLatents& inputs, const 
 /// Returns the rows [first, first + count) of `inputs`, which must have labels.
 LabeledLatents rows_of(const LabeledLatents& inputs, int64_t first, int64_t count);
 
-/// Returns `steps` inputs for each row of `from`, which lead to that row of `to` and include both. Latent vectors
-/// follow a great circle (slerp, White 2016), and labels and attributes are those of the nearer end.
+/// Interpolates from each row of `from` to the same row of `to`, and returns `steps` rows for each path, including both
+/// ends. Latent vectors are interpolated spherically (slerp, White 2016). Labels and attributes are those of the nearer
+/// end.
 LabeledLatents interpolate(const LabeledLatents& from, const LabeledLatents& to, int64_t steps);
 
 /// Holds the arguments of project().
@@ -37,7 +38,7 @@ struct ProjectArguments {
   std::vector<std::string> images;  ///< Image files, folders or arrays.
   std::string out;                  ///< A file for write_latents().
   std::string label;                ///< The class of all images; by default the one that fits each best.
-  std::string attributes;           ///< See SampleArguments; the others are those that fit best among random ones.
+  std::string attributes;           ///< See SampleArguments; unset attributes are chosen by random search.
   std::string extractor;            ///< A pretrained model, or "none"; by default the backbone of `auto`, if it suits.
   int64_t steps = 300;              ///< See Projector::project().
   uint64_t seed = 1;

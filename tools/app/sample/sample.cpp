@@ -46,26 +46,35 @@ constexpr int64_t kAttemptsOnRequest = 64;  // see Generator::set_attempts()
 
 bool asks_for_classes(const SampleArguments& arguments) { return arguments.labels != std::vector<std::string>{""}; }
 
-/// Returns true for a model that Model::save() or a Program has written. Generator::save() always adds the classes'
-/// names.
+/// Returns true if `file` holds the model of a user's own training program, rather than a built-in generator. Only
+/// Generator::save() writes class_names.
 bool is_of_program(const SafetensorsFile& file) {
   return !file.metadata("input_shapes").empty() && file.metadata("class_names").empty();
 }
 
-/// Warns if the teacher has given `samples` other classes than the `wanted` ones: in any case if these were asked for,
-/// and else if that changes the class frequencies by more than a twentieth.
+/// Warns if the teacher has assigned `samples` to other classes than the `wanted` ones. If the user chose the classes
+/// with --labels, one such sample suffices; otherwise more than 5% must be affected.
 void warn_of_rejections(const std::vector<int32_t>& wanted, const Dataset& samples, const SamplingSpec& spec,
                         const SampleArguments& arguments, const Frontend& frontend) {
-  const bool by_masks = spec.has_teacher && spec.has_foreground_classes();  // The data may lack the class of a mask.
-  const Annotations& found = samples.annotations();
-  std::map<int32_t, int64_t> rejected;
+  // If classes follow from masks, compare those, because the teacher may draw a mask whose class has no label.
+  const bool by_masks = spec.has_teacher && spec.has_foreground_classes();
+  const Annotations& annotations = samples.annotations();
+  const size_t area = samples.height() * samples.width();
+  const auto is_rejected = [&](size_t i) {
+    if (!by_masks) return samples.labels()[i] != wanted[i];
+    return foreground_class(std::span(*annotations.masks).subspan(i * area, area), annotations.mask_values) !=
+           samples.class_name(wanted[i]);
+  };
+  std::map<int32_t, int64_t> rejected;  // counts by wanted class
   int64_t total = 0;
-  for (size_t i = 0, area = samples.height() * samples.width(); i < samples.labels().size(); ++i)
-    if (by_masks ? foreground_class(std::span(*found.masks).subspan(i * area, area), found.mask_values) !=
-                       samples.class_name(wanted[i])
-                 : samples.labels()[i] != wanted[i])
-      ++rejected[wanted[i]], ++total;
-  if (asks_for_classes(arguments) ? total == 0 : total <= samples.count() / 20 || arguments.interpolate) return;
+  for (size_t i = 0; i < samples.labels().size(); ++i) {
+    if (!is_rejected(i)) continue;
+    ++rejected[wanted[i]];
+    ++total;
+  }
+  const bool shifts_frequencies = total > samples.count() / 20 && !arguments.interpolate;
+  const bool warns = asks_for_classes(arguments) ? total > 0 : shifts_frequencies;
+  if (!warns) return;
   const auto [worst, count] = *std::ranges::max_element(rejected, {}, [](const auto& entry) { return entry.second; });
   frontend.print(
       "agon: warning: the teacher did not accept {} of {} samples as their class, such as {} of \"{}\", so they have "
@@ -74,7 +83,7 @@ void warn_of_rejections(const std::vector<int32_t>& wanted, const Dataset& sampl
       by_masks ? "mask" : "class", by_masks ? "" : ", or pass --no-teacher");
 }
 
-/// Returns the index of the class called `name`, or else of the only class with its name_key(), or else -1.
+/// Returns the index of `name` in `names`, or -1. Without an exact match, accepts a unique match of the name_key().
 int32_t class_called(const std::string& name, const std::vector<std::string>& names) {
   if (name.empty()) return -1;
   if (const auto found = std::ranges::find(names, utf8_text(normalized_name(name))); found != names.end())
@@ -89,8 +98,9 @@ void check_sample_count(int64_t count) {
     fail(ErrorCode::kUsage, "--count is {}, expected 1 to {}", count, format_count(kMaxSamples));
 }
 
-/// Returns the labels [count] for one choice; see SampleArguments::labels. Returns zeros for an unconditional
-/// generator.
+/// Returns `count` labels for one value of --labels: "" follows the class frequencies of the training data, "cycle"
+/// takes all classes in turn, a class name or index repeats that class, and a dataset's name follows its class
+/// distribution. Returns zeros for an unconditional generator. Throws Error(kUsage) for an invalid `choice`.
 std::vector<int32_t> labels_of(const std::string& choice, int64_t count, uint64_t seed, const SamplingSpec& spec) {
   std::vector<int32_t> labels(count, 0);
   if (spec.classes == 0) {
@@ -106,18 +116,22 @@ std::vector<int32_t> labels_of(const std::string& choice, int64_t count, uint64_
     for (size_t i = 0; i < labels.size(); ++i) labels[i] = static_cast<int32_t>(i % static_cast<size_t>(spec.classes));
     return labels;
   }
-  const bool takes_index = std::ranges::none_of(names, is_numeric_class);  // otherwise it would be ambiguous
-  const char* end = choice.data() + choice.size();
-  if (wanted < 0 && takes_index && std::from_chars(choice.data(), end, wanted).ptr != end) wanted = -1;
+  // An index is accepted only if no class is named by a number, which would make it ambiguous.
+  const bool takes_index = std::ranges::none_of(names, is_numeric_class);
+  if (wanted < 0 && takes_index) {
+    const char* end = choice.data() + choice.size();
+    const std::from_chars_result parsed = std::from_chars(choice.data(), end, wanted);
+    if (parsed.ptr != end) wanted = -1;
+  }
   if (const std::optional<DataSource> source = wanted < 0 ? find_dataset(choice) : std::nullopt) {
     const Dataset& data = source->train;
-    const std::vector<int32_t> numbers = data.label_mapping(spec.class_names, spec.classes);
-    if (numbers.empty())
+    const std::vector<int32_t> to_generator_label = data.label_mapping(spec.class_names, spec.classes);
+    if (to_generator_label.empty())
       fail(ErrorCode::kUsage, "--labels is {}, which has {} classes, but the generator has {}", choice,
            data.classes() == spec.classes ? "other" : std::to_string(data.classes()),
            spec.class_names.empty() ? std::to_string(spec.classes) : format_list(spec.class_names));
     HostRandom random(seed, RandomStream::kSampling, kServerRandomId);
-    for (int32_t& label : labels) label = numbers[data.labels()[random.randint(data.count())]];
+    for (int32_t& label : labels) label = to_generator_label[data.labels()[random.randint(data.count())]];
     return labels;
   }
   if (wanted < 0 || wanted >= spec.classes)
@@ -128,7 +142,8 @@ std::vector<int32_t> labels_of(const std::string& choice, int64_t count, uint64_
   return labels;
 }
 
-/// Parses SampleArguments::attributes. Returns the values by index.
+/// Parses the value of --attributes, "NAME=VALUE,...", and returns the values by the attribute's index in `info`.
+/// Throws Error(kUsage) for an unknown name or an invalid value, and warns about values beyond the training range.
 std::map<int64_t, double> parse_attributes(const std::string& text, const AnnotationInfo& info,
                                            const Frontend& frontend) {
   std::map<int64_t, double> values;
@@ -145,12 +160,14 @@ std::map<int64_t, double> parse_attributes(const std::string& text, const Annota
       fail(ErrorCode::kUsage, "--attributes has \"{}\", but the generator has {}", item,
            names.empty() ? "no attributes; remove it" : fmt::format("the attributes {:.1000}", format_list(names)));
     const AnnotationInfo::Attribute& attribute = info.attributes[index];
-    if (attribute.is_number ? !(std::abs(value) < 1e30) : value != 0 && value != 1)
+    const bool is_valid = attribute.is_number ? std::abs(value) < 1e30 : value == 0 || value == 1;
+    if (!is_valid)
       fail(ErrorCode::kUsage, "--attributes has \"{}\", expected {}={}", item, attribute.name,
            attribute.is_number ? "NUMBER" : "0 or 1");
     if (value < attribute.low || value > attribute.high)
       frontend.print("agon: warning: {} is {:g}, but the training data have only {:g} to {:g}\n", attribute.name, value,
                      attribute.low, attribute.high);
+    // Attributes such as site=A and site=B one-hot encode the same column, so only one of them may be set.
     const std::string column = attribute.name.substr(0, attribute.name.find('=') + 1);  // "site=", or empty
     for (const auto& [other, is_set] : values)
       if (other != index && value == 1 && is_set == 1 && !column.empty() && names[other].starts_with(column))
@@ -165,9 +182,12 @@ std::map<int64_t, double> parse_attributes(const std::string& text, const Annota
 std::vector<uint8_t> channels_first(const std::vector<uint8_t>& images, const Shape& shape) {
   if (shape.channels == 1) return images;
   std::vector<uint8_t> planar(images.size());
-  const auto pixels = static_cast<size_t>(shape.height * shape.width), channels = static_cast<size_t>(shape.channels);
+  const auto pixels = static_cast<size_t>(shape.height * shape.width);
+  const auto channels = static_cast<size_t>(shape.channels);
   for (size_t i = 0; i < images.size(); ++i) {
-    const size_t image = i / (pixels * channels), pixel = i / channels % pixels, channel = i % channels;
+    const size_t image = i / (pixels * channels);
+    const size_t pixel = i / channels % pixels;
+    const size_t channel = i % channels;
     planar[(image * channels + channel) * pixels + pixel] = images[i];
   }
   return planar;
@@ -184,15 +204,16 @@ void check_input_ranges(const SampleArguments& arguments) {
     fail(ErrorCode::kUsage, "--truncation is {}, expected 0 to 4, such as 0.7", arguments.truncation);
 }
 
-/// Returns the paths of --interpolate: from each of `count` given `inputs` to the next, or else to a new random vector.
+/// Returns the interpolated inputs for --interpolate. With --latents, a path leads from each of the `count` rows of
+/// `inputs` to the next row. Otherwise, a path leads from each row to a new random vector with the same label.
 LabeledLatents interpolation_paths(Generator& generator, const LabeledLatents& inputs, int64_t count,
                                    const SampleArguments& arguments, const Frontend& frontend) {
   const int64_t steps = *arguments.interpolate;
-  const bool is_given = !arguments.latents.empty();
-  if (is_given && count < 2)
+  const bool has_latents_file = !arguments.latents.empty();
+  if (has_latents_file && count < 2)
     fail(ErrorCode::kUsage, "--interpolate needs at least two latent vectors, but {} gives one", arguments.latents);
   check_sample_count(count * steps);
-  if (!is_given) {
+  if (!has_latents_file) {
     LabeledLatents ends = inputs;
     ends.latents.vectors = generator.draw_latents(inputs.labels, ~arguments.seed).vectors;
     return interpolate(inputs, ends, steps);
@@ -203,30 +224,32 @@ LabeledLatents interpolation_paths(Generator& generator, const LabeledLatents& i
   return interpolate(rows_of(inputs, 0, count - 1), rows_of(inputs, 1, count - 1), steps);
 }
 
-/// Gives `generator` the latent vectors that `arguments` select, and returns the label of each sample. Random vectors
-/// that stay as they are drawn are kept only if `keeps_latents`.
+/// Applies --latents, --labels, --interpolate and --truncation to `generator`, and returns the label of each sample.
+/// Plain random latent vectors are normally drawn during generation. With `keeps_latents`, they are drawn here and
+/// stored in the generator, so that the caller can save them.
 std::vector<int32_t> prepare_inputs(Generator& generator, const SamplingSpec& spec, const SampleArguments& arguments,
                                     bool keeps_latents, const Frontend& frontend) {
   check_input_ranges(arguments);
-  const bool is_given = !arguments.latents.empty();
-  const bool needs_latents = is_given || arguments.interpolate;
+  const bool has_latents_file = !arguments.latents.empty();
+  const bool needs_latents = has_latents_file || arguments.interpolate;
   const bool has_latents = generator.members() == 1 && spec.latent > 0;
   const bool lacks_latents = (needs_latents && !has_latents) || (arguments.truncation != 1 && spec.latent == 0);
   if (lacks_latents)
     fail(ErrorCode::kUsage, "expected a generator whose samples follow from a latent vector, but {} {}",
          arguments.source, spec.latent == 0 ? "takes none" : "is a mixture of several generators");
 
-  LabeledLatents inputs = is_given ? read_latents(arguments.latents, spec, arguments.count) : LabeledLatents();
-  const int64_t count = is_given ? std::ssize(inputs.latents.vectors) / spec.latent : *arguments.count;
+  LabeledLatents inputs = has_latents_file ? read_latents(arguments.latents, spec, arguments.count) : LabeledLatents();
+  const int64_t count = has_latents_file ? std::ssize(inputs.latents.vectors) / spec.latent : *arguments.count;
   if (inputs.labels.empty() || asks_for_classes(arguments))
     inputs.labels = choose_labels(arguments.labels, count, arguments.seed, spec);
+  // Without a truncation layer, truncation scales the latent vectors, which is done below if they are set here.
   const bool scales_given_latents = needs_latents && !generator.has_truncation_layer();
   if (!scales_given_latents) generator.set_truncation(static_cast<float>(arguments.truncation));
   const bool sets_latents = needs_latents || (keeps_latents && has_latents);
   if (!sets_latents) return inputs.labels;
 
   const Latents drawn = generator.draw_latents(inputs.labels, arguments.seed);
-  if (!is_given) inputs.latents.vectors = drawn.vectors;
+  if (!has_latents_file) inputs.latents.vectors = drawn.vectors;
   if (inputs.latents.attributes.empty()) inputs.latents.attributes = drawn.attributes;
   if (const int64_t steps = arguments.interpolate.value_or(0); steps > 0) {
     inputs = interpolation_paths(generator, inputs, count, arguments, frontend);
@@ -239,24 +262,29 @@ std::vector<int32_t> prepare_inputs(Generator& generator, const SamplingSpec& sp
   return inputs.labels;
 }
 
-/// Returns the latent vectors of the samples after prepare_inputs(), unless they do not determine them.
+/// Returns the latent vectors that prepare_inputs() has stored. Returns none for a mixture of generators, whose samples
+/// do not follow from the latent vectors alone.
 std::span<const float> kept_latents(const Generator& generator) {
   return generator.members() == 1 ? generator.latents().vectors : std::span<const float>();
 }
 
-/// Returns `spec` as files show its samples. The bands of paired data count the condition too, which they leave out.
+/// Returns `spec` adjusted for writing files. With --conditions, files omit the condition's channels, so the recorded
+/// number of spectral bands is cleared if it does not match the remaining channels.
 SamplingSpec as_written(SamplingSpec spec, const SampleArguments& arguments) {
   if (!arguments.conditions.empty() && spec.pixels.bands != spec.sample.channels - spec.condition_channels)
     spec.pixels.bands = 0;
   return spec;
 }
 
-/// Opens the model of `arguments`, which must take an image, perhaps after a latent vector, and return one.
+/// Opens the image-to-image model of `arguments`: a built-in conditional generator, or the model of a user's own
+/// program. Throws Error(kUsage) unless it takes an image, optionally after a latent vector, and returns an image.
 Generator open_translator(const std::shared_ptr<Device>& device, const SampleArguments& arguments,
                           const Frontend& frontend) {
   const auto check = [&](const Network& network) {
     const bool has_latent = network.input().flat();
-    if (network.inputs() != 1u + has_latent || network.input(has_latent).flat() || network.output().flat())
+    const size_t image_input = has_latent ? 1 : 0;
+    const bool takes_image = network.inputs() == image_input + 1 && !network.input(image_input).flat();
+    if (!takes_image || network.output().flat())
       fail(ErrorCode::kUsage,
            "--conditions needs a network from an image to an image, which may first take a latent vector, but {} is "
            "none; remove --conditions, or run the model with agon export",
@@ -269,7 +297,7 @@ Generator open_translator(const std::shared_ptr<Device>& device, const SampleArg
     check(*generator.spec().network);
     if (generator.members() > 1)
       fail(ErrorCode::kUsage, "expected one generator for --conditions, but {} is a mixture", path);
-    generator.set_conditions([](int64_t, float*) {});  // It only draws latent vectors.
+    generator.set_conditions([](int64_t, float*) {});  // Unused: the caller runs the network itself.
     return generator;
   }
   SamplingSpec spec;
@@ -284,7 +312,8 @@ Generator open_translator(const std::shared_ptr<Device>& device, const SampleArg
   return generator;
 }
 
-/// Returns how many images of the size of `image` go into one pass. Throws Error(kData) if `network` cannot take one.
+/// Returns the batch size for applying `network` to images of the size of `image`. Throws Error(kData) if the network
+/// cannot take that size, or if one image does not fit into memory.
 int64_t translation_batch(const Network& network, const ConditionImage& image) try {
   if (image.shape.flat()) fail(ErrorCode::kData, "it has a single pixel");
   std::vector<Shape> shapes(network.inputs(), network.input());
@@ -301,7 +330,8 @@ int64_t translation_batch(const Network& network, const ConditionImage& image) t
        image.shape.text(), error.what());
 }
 
-/// Applies `model` to `images` of one size, as the samples from number `first` on, which have `latents` and `labels`.
+/// Runs `model` on a batch of equally sized `images`, and returns its first output. `latents` and `labels` cover all
+/// samples, of which the batch starts at index `first`.
 Value translate_batch(const Model& model, const std::vector<const ConditionImage*>& images, int64_t first,
                       const SamplingSpec& spec, const std::vector<float>& latents, const std::vector<int32_t>& labels) {
   const std::shared_ptr<Device>& device = model.batched().shared_device();
@@ -309,7 +339,8 @@ Value translate_batch(const Model& model, const std::vector<const ConditionImage
   std::vector<Value> inputs;
   if (const auto begin = latents.begin() + first * spec.latent; spec.latent > 0)
     inputs.push_back(from_host(device, batch, {.channels = spec.latent}, {begin, begin + batch * spec.latent}));
-  std::vector<float> pixels, one_hot(batch * spec.classes);
+  std::vector<float> pixels;
+  std::vector<float> one_hot(batch * spec.classes);
   for (const ConditionImage* image : images) std::ranges::copy(image->read(), std::back_inserter(pixels));
   inputs.push_back(from_host(device, batch, images.front()->shape, pixels, MemoryFormat::kChannelsLast));
   if (spec.classes > 0) {
@@ -319,12 +350,13 @@ Value translate_batch(const Model& model, const std::vector<const ConditionImage
   return model.outputs(inputs).front();
 }
 
-/// Writes a file for each image of arguments.conditions into the folder `out`. They appear only when all are written.
+/// Applies an image-to-image model to each image of arguments.conditions, and writes the results into the folder `out`
+/// under the names of the inputs. The files appear only when all are written.
 void translate_into(const std::string& out, SampleArguments arguments, const Frontend& frontend) {
   const std::shared_ptr<Device> device = open_device(arguments.device);
   Generator generator = open_translator(device, arguments, frontend);
   SamplingSpec spec = as_written(generator.spec(), arguments);
-  parse_attributes(arguments.attributes, spec.annotations, frontend);  // refuses any
+  parse_attributes(arguments.attributes, spec.annotations, frontend);  // Only validates --attributes.
   if (!arguments.layout.empty())
     fail(ErrorCode::kUsage, "translated images keep the folders of their inputs; remove --layout");
   const SampleOutput output{.path = out};
@@ -344,7 +376,10 @@ void translate_into(const std::string& out, SampleArguments arguments, const Fro
   std::set<std::string> names;
   for (const ConditionImage& image : images) names.insert(ascii_lower(image.name));
   auto last_progress = std::chrono::steady_clock::now();
-  for (int64_t first = 0, max_batch = 0; first < *arguments.count;) {
+  int64_t first = 0;  // the index of the next sample
+  int64_t max_batch = 0;
+  while (first < *arguments.count) {
+    // A batch holds consecutive images of the same size.
     std::vector batch{image_of(first)};
     if (first == 0 || batch[0]->shape != image_of(first - 1)->shape)
       max_batch = translation_batch(*spec.network, *batch[0]);
@@ -352,15 +387,17 @@ void translate_into(const std::string& out, SampleArguments arguments, const Fro
     for (int64_t i = first + 1; i < end && image_of(i)->shape == batch[0]->shape; ++i) batch.push_back(image_of(i));
     const Value translated = translate_batch(model, batch, first, spec, generator.latents().vectors, labels);
     spec.sample = translated.shape();
-    for (const Value& one : translated.chunk(translated.batch())) {
-      const std::string& stem = image_of(first++)->name;
-      std::vector<float> planes = one.to_host(MemoryFormat::kChannelsFirst);
+    for (const Value& result : translated.chunk(translated.batch())) {
+      const std::string& stem = image_of(first)->name;
+      std::vector<float> planes = result.to_host(MemoryFormat::kChannelsFirst);
       if (!std::ranges::all_of(planes, [](float value) { return std::isfinite(value); }))
         fail(ErrorCode::kRun, "the model outputs NaN or infinite pixels for {}: its training has diverged", stem);
-      const int64_t round = (first - 1) / std::ssize(images);
+      // If --count exceeds the number of images, they are used again, and the results get numbered names.
+      const int64_t round = first / std::ssize(images);
       const std::string name = round == 0 ? stem : take_numbered_name(stem, round + 1, names);
       const EncodedImage file = encode_sample(std::move(planes), spec);
       draft.write(name + file.suffix, file.bytes);
+      ++first;
     }
     if (const auto now = std::chrono::steady_clock::now(); now - last_progress > std::chrono::seconds(5)) {
       frontend.print("agon: {} of {} images\n", format_count(first), format_count(*arguments.count));
@@ -370,7 +407,8 @@ void translate_into(const std::string& out, SampleArguments arguments, const Fro
   draft.commit();
 }
 
-/// Returns the conditions that `arguments` name, at the size of the generator's network.
+/// Opens --conditions, which is image files or a dataset, and returns a callback that provides the condition of each
+/// sample at the size of the generator's network. Throws Error(kData) if the shapes do not match.
 ConditionSource read_conditions(const SampleArguments& arguments, const SamplingSpec& spec, const Frontend& frontend) {
   if (holds_image_files(arguments.conditions)) {
     const auto images = std::make_shared<const std::vector<ConditionImage>>(
@@ -389,7 +427,8 @@ ConditionSource read_conditions(const SampleArguments& arguments, const Sampling
   options.condition_channels = spec.condition_channels;
   DataSource data = open_dataset(arguments.conditions, options, arguments.seed, frontend);
   const Shape shape = shape_of(data).sample;
-  const bool has_units = !spec.units.empty();  // They belong to all channels.
+  // The units of a float generator cover all channels, so it needs whole samples rather than conditions alone.
+  const bool has_units = !spec.units.empty();
   if (shape != spec.sample && (has_units || shape != spec.condition()))
     fail(ErrorCode::kData, "expected samples of {}{} in {}, got {}", spec.sample.text(),
          has_units ? "" : " or conditions of " + spec.condition()->text(), arguments.conditions, shape.text());
@@ -433,6 +472,7 @@ Dataset generate_samples(Generator& generator, const std::vector<int32_t>& label
          format_count(std::ssize(labels)), spec.sample.text(), bytes / 1e9);
   if (generates_floats(spec)) return generate_floats(generator, labels, seed, name);
   if (const std::optional<Window> window = source_window(spec); window && !eight_bit) {
+    // The training images had more than 8 bits, so keep floats, which the window maps back to the original units.
     DatasetContents contents = generate_floats(generator, labels, seed, name).contents();
     const auto clamped =
         std::make_shared<std::vector<float>>(contents.floats, contents.floats + labels.size() * spec.sample.size());
@@ -469,6 +509,7 @@ Samples sample(const SampleArguments& arguments, const Frontend& frontend) {
     result.latent_labels = std::exchange(result.labels, samples.labels());
   if (arguments.eight_bit && samples.height() > 1) samples = quantize(samples);
   const int64_t size = samples.count() * samples.values_per_item();
+  // The result holds 8-bit pixels, float images in their original units, or float arrays in their original shape.
   if (!samples.is_float()) {
     result.pixels.assign(samples.images(), samples.images() + size);
   } else if (samples.height() > 1 || !generates_floats(spec)) {
@@ -519,6 +560,7 @@ SamplingSpec export_onnx(const std::string& source, const std::string& out, cons
     fail(ErrorCode::kUsage, "--out is {}, expected a name that ends in .onnx", out);
   check_not_overwriting(out, source);
   check_may_replace(out, frontend);
+  // The source is a teacher, the model of a user's own program, or a built-in generator.
   if (std::filesystem::is_regular_file(source) && SafetensorsFile::open(source).kind() == FileKind::kTeacher) {
     if (is_federated(SafetensorsFile::open(source).metadata("provenance")))
       frontend.print("agon: warning: {}\n", kFederatedTeacherWarning);
@@ -526,9 +568,9 @@ SamplingSpec export_onnx(const std::string& source, const std::string& out, cons
     return {};
   }
   if (const std::string file = generator_file(source); is_of_program(SafetensorsFile::open(file))) {
-    const std::string average = std::filesystem::path(file).replace_extension().string() + "-ema.safetensors";
-    if (file != source && std::filesystem::exists(average))
-      frontend.print("agon: exporting {}; for its EMA, pass {}\n", file, average);
+    const std::string ema_file = std::filesystem::path(file).replace_extension().string() + "-ema.safetensors";
+    if (file != source && std::filesystem::exists(ema_file))
+      frontend.print("agon: exporting {}; for its EMA, pass {}\n", file, ema_file);
     const std::shared_ptr<const Network> network = read_network(file);
     const OnnxGraph graph = onnx_model(network, read_model_file(file, *network, /*prefix=*/""));
     graph.write(out);
@@ -551,10 +593,12 @@ void sample_into(const std::string& out, const SampleArguments& arguments, const
   check_not_overwriting(out, arguments.latents);
   const auto datasets = datasets_of(arguments.source, {arguments.conditions, arguments.labels.front()});
   check_may_replace(out, frontend, datasets);
-  const auto is_right = [&](const std::string& assignment) {
+  const auto grants_access = [&](const std::string& assignment) {
     return std::ranges::count(frontend.rights, assignment) > 0;
   };
-  if (arguments.conditions.empty() && !(arguments.size.empty() && std::ranges::all_of(arguments.reading, is_right)))
+  // --follow-links and --root also apply to the run's own data, so they are allowed without --conditions.
+  const bool has_image_flags = !arguments.size.empty() || !std::ranges::all_of(arguments.reading, grants_access);
+  if (arguments.conditions.empty() && has_image_flags)
     fail(ErrorCode::kUsage, "--size and the flags that read images apply only to --conditions; remove them");
   if (out.ends_with('/') && !arguments.interpolate && holds_image_files(arguments.conditions))
     return translate_into(out, arguments, frontend);

@@ -16,22 +16,23 @@ namespace agon::app {
 struct SampleArguments {
   std::string source;            ///< Run folder, model folder, checkpoint or generator file.
   std::optional<int64_t> count;  ///< Required without `latents`, unless image files are translated.
-  /// One choice for all samples, or one for each. A choice is a class by name, or by index if no class is named by a
-  /// number; "cycle" for all classes in turn; a dataset whose class distribution is followed; or "" for the labels of
-  /// `latents`, and else the class frequencies of the training data.
+  /// Selects the classes, with one entry for all samples or one entry for each. An entry is a class name; a class
+  /// index, if no class is named by a number; "cycle", for all classes in turn; or a dataset, whose class distribution
+  /// is followed. An empty entry uses the labels stored in `latents`, or else the class frequencies of the training
+  /// data.
   std::vector<std::string> labels = {""};
   uint64_t seed = 1;
   std::string device = "auto";
-  /// Image files, or a dataset whose samples give the conditions in turn, by their last channels; see
-  /// gan.condition_channels.
+  /// Names the inputs of an image-to-image model: image files, or a dataset. In a dataset, the last
+  /// gan.condition_channels channels of each sample are the condition.
   std::string conditions = "";
-  std::string size = "";                  ///< Of `conditions`: N, HxW or "original"; see list_condition_images().
+  std::string size = "";                  ///< Size to which `conditions` are resized: N, HxW or "original".
   std::vector<std::string> reading = {};  ///< Assignments to read_keys(), for `conditions`.
   std::string attributes = "";            ///< NAME=VALUE,...; the others are drawn as in the training data.
   std::string latents = "";               ///< A file for read_latents(); by default they are drawn.
   double truncation = 1;                  ///< psi, which scales the latent vectors (Karras et al. 2019).
-  /// Number of samples on each path: from each of `latents` to the next, or else from each of `count` samples to
-  /// another one of its class.
+  /// Sets the number of samples on each interpolation path. A path leads from one row of `latents` to the next or,
+  /// without `latents`, between two random samples of the same class.
   std::optional<int64_t> interpolate = {};
   bool eight_bit = false;   ///< Makes sample() return pixels, also if the source had more than 8 bits.
   std::string layout = "";  ///< See SampleOutput.
@@ -53,12 +54,14 @@ struct Samples {
 /// Generates samples in memory. Throws Error(kUsage) for a bad count or label, and Error(kData) for a bad source.
 Samples sample(const SampleArguments& arguments, const Frontend& frontend);
 
-/// Works like sample(), but writes `out`; see SampleOutput::path. If that is a folder and the conditions are image
-/// files, each gives a file of its name, and the source may be any network from an image to an image.
+/// Generates samples like sample(), and writes them to `out`; see SampleOutput::path. If `out` is a folder and the
+/// conditions are image files, each input gives an output file of the same name, and the source may be any
+/// image-to-image network.
 void sample_into(const std::string& out, const SampleArguments& arguments, const Frontend& frontend);
 
-/// Generates one sample for each label. They are floats if generates_floats() or, unless `eight_bit` is set, if the
-/// generator has a source_window(). Throws Error(kRun) if a value is not finite.
+/// Generates one sample for each of `labels`. Samples are 8-bit images, with two exceptions that give floats: the
+/// generator was trained on float data, or it was trained on images of more than 8 bits and `eight_bit` is false.
+/// Throws Error(kRun) if a value is not finite.
 Dataset generate_samples(Generator& generator, const std::vector<int32_t>& labels, uint64_t seed, bool eight_bit,
                          const std::string& name = "the samples");
 
@@ -69,18 +72,20 @@ Generator open_for_sampling(std::shared_ptr<Device> device, const SampleArgument
 std::vector<int32_t> choose_labels(const std::vector<std::string>& choices, int64_t count, uint64_t seed,
                                    const SamplingSpec& spec);
 
-/// Writes the model of `source`, or the teacher that it names, to the .onnx file `out`. Returns the description of a
-/// built-in generator, and an empty one otherwise. Throws like sample().
+/// Exports `source`, which is a generator, a teacher's file or the model of a user's own program, to the .onnx file
+/// `out`. Returns the spec of a built-in generator, and an empty spec for the others. Throws like sample().
 SamplingSpec export_onnx(const std::string& source, const std::string& out, const Frontend& frontend);
 
-/// Returns what the file of a generator reveals that no audit covers, as sentences.
+/// Returns warnings for whoever shares a generator: the problems that were found in its training data, and what its
+/// file reveals beyond the samples, which an audit does not check.
 std::vector<std::string> model_warnings(const SamplingSpec& spec);
-/// Prints all text from the data in the file of a generator, and its model_warnings().
+/// Prints the text that a generator's file has taken from the training data, such as class names, so that the user can
+/// check it before sharing the file. Also prints model_warnings().
 void show_model_text(const SamplingSpec& spec, const Frontend& frontend);
 
 /// Returns true if `provenance`, which is JSON or "", is that of a run over several sites.
 bool is_federated(const std::string& provenance);
-/// Accompanies the teacher of such a run.
+/// Is the warning for sharing a teacher that was trained on the data of several sites.
 constexpr const char* kFederatedTeacherWarning =
     "The teacher was trained on the images of several sites, and an audit at one of them does not cover the others. It "
     "may reveal who was in their data.";

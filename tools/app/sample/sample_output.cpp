@@ -39,8 +39,9 @@ struct FileFormat {
   const char* codec;  ///< for encode_image()
   std::vector<std::string> suffixes;
 };
-const FileFormat kPngFiles{"PNG", {".png"}}, kTiffFiles{"TIFF", {".tif", ".tiff"}},
-    kNiftiFiles{"NIfTI", {".nii.gz", ".nii"}};
+const FileFormat kPngFiles{"PNG", {".png"}};
+const FileFormat kTiffFiles{"TIFF", {".tif", ".tiff"}};
+const FileFormat kNiftiFiles{"NIfTI", {".nii.gz", ".nii"}};
 
 /// Returns the format in which the file `path` holds all samples as a stack, or null.
 const FileFormat* stack_format(const std::string& path) {
@@ -55,7 +56,8 @@ bool is_volume(const SamplingSpec& spec) { return spec.pixels.depth > 0; }
 /// Returns the number of channels that image files show: all but the condition.
 int64_t shown_channels(const SamplingSpec& spec) { return spec.sample.channels - spec.condition_channels; }
 
-/// Returns the smallest type that holds the values of a generator's source, in at least 256 levels.
+/// Returns the pixel type for writing samples in the units of the training data: 8 bits for ordinary images, 16 bits if
+/// the intensity window fits into them and spans at least 256 integers, and float32 otherwise.
 SampleType source_type(const SamplingSpec& spec) {
   const std::optional<Window> window = source_window(spec);
   if (!window) return generates_floats(spec) ? SampleType{SampleType::kFloat, 32} : SampleType{};
@@ -77,14 +79,19 @@ const FileFormat& folder_format(const SamplingSpec& spec) {
 /// Appends a value of the `type` that source_type() has chosen.
 void append_value(double value, SampleType type, std::string& to) {
   const auto append = [&](auto number) { to.append(reinterpret_cast<const char*>(&number), sizeof number); };
-  type.kind == SampleType::kFloat ? append(static_cast<float>(value))
-                                  : append(static_cast<uint16_t>(std::lround(value)));
+  if (type.kind == SampleType::kFloat)
+    append(static_cast<float>(value));
+  else
+    append(static_cast<uint16_t>(std::lround(value)));
 }
 
-/// Returns `channels` channels, from `channel` on, of the samples [first, first + count) as the frames of a file.
+/// Copies the samples [first, first + count) and their channels [channel, channel + channels) into a Raster with
+/// interleaved channels. An image becomes one frame. In a volume, each channel is a slice and becomes its own frame.
+/// Floats are mapped from [-1, 1] to their channel's window.
 Raster raster_of(const Dataset& samples, const SamplingSpec& spec, int64_t first, int64_t count, int64_t channel,
                  int64_t channels) {
-  const int64_t slices = is_volume(spec) ? channels : 1, area = samples.height() * samples.width();
+  const int64_t slices = is_volume(spec) ? channels : 1;
+  const int64_t area = samples.height() * samples.width();
   Raster raster{.frames = count * slices,
                 .height = samples.height(),
                 .width = samples.width(),
@@ -94,10 +101,12 @@ Raster raster_of(const Dataset& samples, const SamplingSpec& spec, int64_t first
                 .volumes = is_volume(spec) ? count : 1};
   raster.slice_axis = spec.pixels.slice_axis;
   for (int64_t frame = 0; frame < raster.frames; ++frame)
-    for (int64_t p = 0; p < area; ++p)
+    for (int64_t pixel = 0; pixel < area; ++pixel)
       for (int64_t k = 0; k < raster.channels; ++k) {
-        const int64_t c = channel + frame % slices + k;
-        const int64_t at = (first + frame / slices) * samples.values_per_item() + c * area + p;
+        const int64_t sample = first + frame / slices;
+        const int64_t slice = frame % slices;
+        const int64_t c = channel + slice + k;
+        const int64_t at = sample * samples.values_per_item() + c * area + pixel;
         if (samples.is_float())
           append_value(std::lerp(samples.windows()[c].low, samples.windows()[c].high, (samples.floats()[at] + 1.) / 2),
                        raster.type, raster.samples);
@@ -120,15 +129,17 @@ void write_grid(const SampleOutput& output, const Dataset& samples, const Sampli
   if (samples.is_points())
     return write_atomically(
         output.path, encode_frames("PNG", {scatter_plot(plane_coordinates(samples, samples.count()), Dataset())}));
-  std::vector<int32_t> all(samples.count());
-  std::iota(all.begin(), all.end(), 0);
+  std::vector<int32_t> indices(samples.count());
+  std::iota(indices.begin(), indices.end(), 0);
   const bool is_plain =
       !samples.annotations().masks && !samples.is_float() && spec.pixels.is_color_or_gray(shown_channels(spec));
-  const Dataset shown = is_plain                      ? samples
-                        : samples.annotations().masks ? overlay_masks(quantize(samples))
-                                                      : plot_samples(samples, all);
+  const Dataset shown = [&] {
+    if (is_plain) return samples;
+    return samples.annotations().masks ? overlay_masks(quantize(samples)) : plot_samples(samples, indices);
+  }();
   const int64_t channels = is_plain ? shown_channels(spec) : shown.channels();
-  const int64_t frames = std::max<int64_t>(1, output.frames), tiles = shown.count() / frames;
+  const int64_t frames = std::max<int64_t>(1, output.frames);
+  const int64_t tiles = shown.count() / frames;
   std::vector<Image> grids;
   for (int64_t frame = 0; frame < frames; ++frame) {
     std::vector<uint8_t> planes;
@@ -137,6 +148,7 @@ void write_grid(const SampleOutput& output, const Dataset& samples, const Sampli
                   std::back_inserter(planes));
     grids.push_back(make_grid_planar(planes.data(), tiles, channels, shown.height(), shown.width(), output.grid));
   }
+  // Append the inner frames in reverse, so that the animation loops without a jump.
   for (int64_t frame = frames - 2; frame > 0; --frame) grids.push_back(grids[frame]);
   write_atomically(output.path, encode_frames(output.frames > 0 ? "WebP" : "PNG", grids));
 }
@@ -162,7 +174,8 @@ nlohmann::json nnunet_description(int64_t channels, int64_t count, const std::ve
   return table;
 }
 
-/// Returns a distinct name of a folder for each class. A generator's file may come from anybody.
+/// Returns a distinct folder name, with a trailing slash, for each class. Class names come from an untrusted file, so
+/// they are sanitized: they must not leave the output folder or collide with its other files.
 std::vector<std::string> class_folders(const SamplingSpec& spec) {
   std::vector<std::string> folders;
   std::set<std::string> taken = {"dataset.json", "attributes.csv"};
@@ -210,15 +223,16 @@ nlohmann::json folder_description(const SampleOutput& output, const Dataset& sam
   else if (spec.classes > 0)
     table.update({{"labels", rows}, {"class_names", names_of_classes(spec)}});
   const std::vector<float>& soft = annotations.soft_labels;
-  const size_t K = soft.size() / samples.count();
-  for (size_t first = 0; first < soft.size(); first += K)
-    table["soft_labels"].push_back(std::vector(&soft[first], &soft[first] + K));
+  const size_t classes = soft.size() / samples.count();
+  for (size_t first = 0; first < soft.size(); first += classes)
+    table["soft_labels"].push_back(std::vector(&soft[first], &soft[first] + classes));
   return table;
 }
 
-/// Writes one file per image, for clean-fid, pytorch-fid and torch-fidelity, and their labels as StyleGAN's
-/// dataset.json. With masks, there are the folders images/ and masks/, or those of nnU-Net, which like PNG images of
-/// other than 1 or 3 channels has a file for each channel. The files appear only when all are written.
+/// Writes one file per image, as clean-fid, pytorch-fid and torch-fidelity read them, and the labels as StyleGAN's
+/// dataset.json. The files appear only when all are written.
+/// Samples with masks go into images/ and masks/, or into the folders of nnU-Net. Each channel gets its own file for
+/// nnU-Net, and for PNG images with masks that have neither 1 nor 3 channels.
 void write_folder(const SampleOutput& output, Dataset samples, const SamplingSpec& spec, const Frontend& frontend) {
   const FileFormat& format = folder_format(spec);
   if (&format == &kPngFiles && !source_window(spec)) samples = quantize(samples);
@@ -270,19 +284,23 @@ bool is_annotated(const Dataset& samples) {
   return annotations.masks || !annotations.attributes.empty() || !annotations.soft_labels.empty();
 }
 
-/// Says that the file `path` has no room for what belongs to the samples.
+/// Tells the user if the format of `path` cannot store the masks, attributes or soft labels of `samples`.
 void note_omitted_arrays(const std::string& path, const Dataset& samples, const Frontend& frontend) {
-  if (is_annotated(samples))
-    frontend.print("agon: {} has no room for {}; an .npz file does\n", path.ends_with(".npy") ? "an .npy file" : path,
-                   samples.annotations().masks                ? "masks"
-                   : samples.annotations().attributes.empty() ? "soft labels"
-                                                              : "attributes");
+  if (!is_annotated(samples)) return;
+  const char* omitted = "soft labels";
+  if (samples.annotations().masks)
+    omitted = "masks";
+  else if (!samples.annotations().attributes.empty())
+    omitted = "attributes";
+  frontend.print("agon: {} has no room for {}; an .npz file does\n", path.ends_with(".npy") ? "an .npy file" : path,
+                 omitted);
 }
 
-/// Converts `count` samples [C, H, W] to [H, W, C].
+/// Converts `planes` from [N, C, H, W] to [N, H, W, C]. The dataset `like` gives the dimensions.
 template <class T>
 std::vector<T> channels_last(const T* planes, const Dataset& like) {
-  const int64_t size = like.values_per_item(), area = size / like.channels();
+  const int64_t size = like.values_per_item();
+  const int64_t area = size / like.channels();
   std::vector<T> values;
   values.reserve(like.count() * size);
   for (int64_t first = 0; first < like.count() * size; first += size)
@@ -291,8 +309,10 @@ std::vector<T> channels_last(const T* planes, const Dataset& like) {
   return values;
 }
 
-/// Writes samples as an .npy file, or as `arr_0` of an .npz file that also has their labels as `arr_1`. Beside masks,
-/// attributes or soft labels, these arrays are called images and labels.
+/// Writes samples as an .npy or .npz file. In an .npz file, the samples and labels are called `arr_0` and `arr_1`, or
+/// `images` and `labels` if there are also masks, attributes or soft labels.
+/// Plain images are stored as [N, H, W, C], annotated images and volumes as [N, C, H, W], and float data in the shape
+/// of the training array.
 void write_numpy(const SampleOutput& output, const Dataset& samples, const SamplingSpec& spec,
                  const Frontend& frontend) {
   const Annotations& annotations = samples.annotations();
@@ -319,7 +339,7 @@ void write_numpy(const SampleOutput& output, const Dataset& samples, const Sampl
     return write_npy(output.path, values);
   }
   std::vector<NumpyArray> arrays{values};
-  std::deque<std::u32string> texts;
+  std::deque<std::u32string> texts;  // owns the strings that `arrays` point to; a deque never moves them
   const auto add_texts = [&](const char* name, const std::vector<std::string>& strings) {
     const std::u32string& text = texts.emplace_back(numpy_strings(strings));
     arrays.push_back({name,
@@ -394,18 +414,18 @@ void check_output_path(const std::string& path) {
 
 void check_output(const SampleOutput& output, const SamplingSpec& spec, int64_t count, const Frontend& frontend) {
   const std::string& path = output.path;
-  const auto is = [&](auto... suffixes) { return (path.ends_with(suffixes) || ...); };
+  const auto ends_in = [&](auto... suffixes) { return (path.ends_with(suffixes) || ...); };
   if (!output.layout.empty() && output.layout != "nnunet" && output.layout != "classes")
     fail(ErrorCode::kUsage, "--layout is {}, expected classes or nnunet", output.layout);
-  if (is("/")) return check_folder(output, spec, frontend);
+  if (ends_in("/")) return check_folder(output, spec, frontend);
   if (!output.layout.empty()) fail(ErrorCode::kUsage, "--layout {} writes a folder; end --out in /", output.layout);
-  if (is(".safetensors")) check_no_test_split(path, "a set of samples");
-  if (is(".webp") && output.frames == 0)
+  if (ends_in(".safetensors")) check_no_test_split(path, "a set of samples");
+  if (ends_in(".webp") && output.frames == 0)
     fail(ErrorCode::kUsage, "--out is {}, which is an animation; add --interpolate N, or write a .png file", path);
   const bool is_points = generates_floats(spec) && spec.sample.flat();
-  if (is_points && (is(".webp") || stack_format(path)))
+  if (is_points && (ends_in(".webp") || stack_format(path)))
     fail(ErrorCode::kUsage, "--out is {}, but the samples are not images; expected .npy, .npz or .safetensors", path);
-  if (is(".png", ".webp") && !is_points && count > kMaxGridImages)
+  if (ends_in(".png", ".webp") && !is_points && count > kMaxGridImages)
     fail(ErrorCode::kUsage, "--count is {}, but a PNG grid holds at most {} images; write a .safetensors file instead",
          count, format_count(kMaxGridImages));
 }

@@ -14,18 +14,20 @@ namespace agon::app {
 /// Describes where and how samples are written.
 struct SampleOutput {
   std::string path;         ///< A file, whose suffix selects the format, or a folder that ends in "/".
-  std::string layout = "";  ///< Of a folder: "", "classes" or "nnunet".
+  std::string layout = "";  ///< Layout of a folder: "", "classes" or "nnunet".
   GridOptions grid = {};
-  int64_t frames = 0;                   ///< Of an animation. Each tile of its grid shows this many consecutive samples.
+  int64_t frames = 0;                   ///< Frames of an animation; each tile shows this many consecutive samples.
   std::span<const float> latents = {};  ///< [count, latent] for an .npz file; may be empty.
-  std::span<const int32_t> latent_labels =
-      {};  ///< [count], the classes that go with `latents`, if a teacher changed any.
+  /// [count], the classes that the generator was given with `latents`. Empty unless a teacher has relabeled samples.
+  std::span<const int32_t> latent_labels = {};
 };
 
-/// Returns the window in which a generator's images of more than 8 bits had their values, if they had one.
+/// Returns the intensity range that training mapped to [-1, 1], if the generator was trained on images of more than 8
+/// bits, such as CT scans, with one common range. Returns nullopt otherwise.
 std::optional<Window> source_window(const SamplingSpec& spec);
 
-/// Returns true if `path` selects a format that keeps the values of source_window(), and false if it takes 8 bits.
+/// Returns true if the format that `path` selects stores pixels in the original units (see source_window()), and false
+/// if it stores 8-bit pixels.
 bool keeps_source_values(const std::string& path);
 
 /// Throws Error(kUsage) if `path` cannot be written, or selects no format.
@@ -40,7 +42,7 @@ struct EncodedImage {
   std::string bytes;
 };
 
-/// Returns one sample [C, H, W] of `spec`, with finite values, as a file for a folder of samples.
+/// Encodes one sample [C, H, W] with finite values as an image file, in the format that a folder of samples uses.
 EncodedImage encode_sample(std::vector<float> planes, const SamplingSpec& spec);
 
 /// Writes `samples` of `spec` atomically, after check_output(). Floats are written in the units of their windows.

@@ -26,9 +26,10 @@ namespace {
 
 /// Converts between grayscale and RGB, because some programs save only one of them.
 Dataset with_channels(const Dataset& images, int64_t channels) {
-  const int64_t from = images.channels(), pixels = images.height() * images.width();
-  if (images.is_float() || from == channels || std::min(from, channels) != 1 || std::max(from, channels) != 3)
-    return images;
+  const int64_t from = images.channels();
+  const int64_t pixels = images.height() * images.width();
+  const bool is_convertible = (from == 1 && channels == 3) || (from == 3 && channels == 1);
+  if (images.is_float() || !is_convertible) return images;
   const auto values = std::make_shared<std::vector<uint8_t>>(images.count() * channels * pixels);
   for (int64_t i = 0; i < images.count(); ++i)
     convert_planes(images.images() + i * from * pixels, from, values->data() + i * channels * pixels, channels, pixels);
@@ -39,13 +40,19 @@ Dataset with_channels(const Dataset& images, int64_t channels) {
   return Dataset(std::move(contents));
 }
 
-/// Converts float images from other programs to pixels. Most samples decide the range, so that no outlier does. Values
-/// beyond the usual ranges get the window of the real images. Adds to `doubts` if the samples disagree.
+/// Converts float images from other programs to 8-bit pixels, and guesses their range: [0, 1], [-1, 1], [0, 255], or
+/// `real_window` for values far beyond these. The samples vote, so that an outlier cannot decide the range. If they
+/// disagree, adds a sentence to `doubts`, which may be null.
 Dataset as_pixels(const Dataset& samples, const std::optional<Window>& real_window, std::vector<std::string>* doubts) {
   if (samples.windows().empty()) return samples;
   const std::vector<float> values = denormalize(samples);
-  const int64_t count = samples.count(), size = samples.values_per_item();
-  int64_t negative = 0, large = 0, small = 0, beyond = 0;  // numbers of samples
+  const int64_t count = samples.count();
+  const int64_t size = samples.values_per_item();
+  // Count the samples of each kind. The thresholds leave room for values that overshoot their range.
+  int64_t negative = 0;  // suggest [-1, 1] rather than [0, 1]
+  int64_t large = 0;     // exceed [-1, 1]
+  int64_t small = 0;     // fit into [-1, 1]
+  int64_t beyond = 0;    // exceed even [0, 255]
   for (int64_t i = 0; i < count; ++i) {
     const auto [low, high] = std::ranges::minmax(std::span(values).subspan(i * size, size));
     const bool is_large = low < -30 || high > 2;
@@ -54,14 +61,21 @@ Dataset as_pixels(const Dataset& samples, const std::optional<Window>& real_wind
     small += !is_large && low < high;  // a blank image fits any range
     beyond += low < -30 || high > 285;
   }
-  const bool is_wide = large > small, is_real = is_wide && real_window && 2 * beyond > large;
-  // Bright images in [-1, 1] have no negative values, so a minority suffices.
-  const Window window = is_real ? *real_window : is_wide ? Window{0, 255} : Window{10 * negative > count ? -1. : 0., 1};
+  const bool is_wide = large > small;
+  const bool uses_real_window = is_wide && real_window && 2 * beyond > large;
+  Window window{0, 1};
+  if (uses_real_window)
+    window = *real_window;
+  else if (is_wide)
+    window = {0, 255};
+  else if (10 * negative > count)  // Bright images in [-1, 1] have no negative values, so 10% suffice.
+    window = {-1, 1};
   const std::string choice = fmt::format("{:g} is taken as black and {:g} as white", window.low, window.high);
   log_warning("{} holds floats from {:g} to {:g}; {}", samples.name(), std::ranges::min(values),
               std::ranges::max(values), choice);
-  if (doubts &&
-      ((large > 0 && small > 0) || (is_wide ? beyond > 0 && !is_real : negative > 0 && 2 * negative <= count)))
+  const bool has_mixed_scales = large > 0 && small > 0;
+  const bool is_window_unsure = is_wide ? beyond > 0 && !uses_real_window : negative > 0 && 2 * negative <= count;
+  if (doubts && (has_mixed_scales || is_window_unsure))
     doubts->push_back(fmt::format(
         "The range of the float samples is ambiguous: {}, which may hide copies. Audit them as 8-bit images.", choice));
   return quantize(rescale(samples, units_of(std::vector(samples.channels(), window), {})));
@@ -83,20 +97,24 @@ bool may_hold_images(const std::filesystem::path& file) {
   return !kHarmless.contains(file.extension()) && !kHarmless.contains(file.filename());
 }
 
-/// Logs what the reader of the samples at `path` reports, and adds to `doubts` what it has not read.
+/// Adds a sentence to `doubts` for each part of the samples at `path` that the audit will not see, such as skipped
+/// files or a test split, because copies could hide there. `raw` is what the reader has returned. Also logs the
+/// reader's findings.
 void note_unread_samples(const std::string& path, const RawSource& raw, std::vector<std::string>& doubts) {
   std::vector<SkippedFile> unread = raw.skipped;
-  // The other readers pick files by name, and do not report the rest.
+  // Only the two folder readers report the files that they skip. For other formats, every file counts as unread, except
+  // for one top-level array file per stem in the format "arrays".
   if (std::filesystem::is_directory(path))
     if (const std::string& kind = detect_format(path).kind; kind != "folder" && kind != "npy-folder") {
       const FileTree tree = open_file_tree(path);
       unread = tree.skipped;
       std::set<std::filesystem::path> stems;
-      for (const FileTree::File& one : tree.files) {
-        const std::filesystem::path file(one.path);
+      for (const FileTree::File& entry : tree.files) {
+        const std::filesystem::path file(entry.path);
         const bool is_array = std::set<std::string>{".npy", ".npz", ".h5", ".hdf5"}.contains(file.extension());
-        if (kind != "arrays" || !is_array || file.has_parent_path() || !stems.insert(file.stem()).second)
-          unread.push_back({tree.prefix + one.path, "not known to be read"});
+        bool is_read = false;
+        if (kind == "arrays" && is_array && !file.has_parent_path()) is_read = stems.insert(file.stem()).second;
+        if (!is_read) unread.push_back({tree.prefix + entry.path, "not known to be read"});
       }
     }
   std::erase_if(unread, [](const SkippedFile& file) { return !may_hold_images(file.name); });
@@ -123,7 +141,10 @@ void note_unread_samples(const std::string& path, const RawSource& raw, std::vec
         "The window of the samples was computed from them, which may hide copies. Audit them as 8-bit images.");
 }
 
-/// Adds the soft labels in the dataset.json of `folder`. Layouts keep the order of the samples within a class.
+/// Returns `samples` with the soft labels from the dataset.json in `folder`, if it has any. If they do not match the
+/// samples, adds a sentence to `doubts` instead.
+/// A folder per class reorders the samples, but not within a class. So each sample takes the next unused row whose most
+/// likely class is its label.
 Dataset with_listed_soft_labels(const Dataset& samples, const std::string& folder, std::vector<std::string>& doubts) {
   const std::string file = Folder(folder) / "dataset.json";
   const nlohmann::json table =
@@ -149,7 +170,7 @@ Dataset with_listed_soft_labels(const Dataset& samples, const std::string& folde
 bool has_other_tensors(const std::string& path) {
   const SafetensorsFile file = SafetensorsFile::open(path);
   static const std::set<std::string> kKnown = {"images", "labels", "masks", "attributes", "soft_labels"};
-  return std::ranges::any_of(file.tensors(), [](const SafeTensor& one) { return !kKnown.contains(one.name); });
+  return std::ranges::any_of(file.tensors(), [](const SafeTensor& tensor) { return !kKnown.contains(tensor.name); });
 }
 
 }  // namespace
@@ -173,6 +194,7 @@ std::optional<Dataset> load_samples(const std::string& source, const Dataset& re
                       .keeps_generated = true,
                       .follow_links = like.follow_links,
                       .keeps_rgb = true};
+  // Image files are resized to match the real images. Arrays keep their shape.
   if (!real.is_points() && detect_format(source).kind != "arrays") {
     options.size = real.height();
     options.width = real.width();

@@ -19,8 +19,8 @@ struct AuditLog::File {
   explicit File(const std::string& path) : lines(path) {}
   std::mutex mutex;
   LineFile lines;
-  bool states_format = true;  // in the next line
-  std::string error;          // of the first event that was lost
+  bool states_format = true;  // true until the first line, which records the format version, is written
+  std::string error;          // why the first lost event could not be written; empty if none was lost
 };
 
 AuditLog::AuditLog(const std::string& path) {
@@ -37,9 +37,9 @@ void AuditLog::write(const std::string& event, const nlohmann::json& fields) con
     const int64_t now = duration_cast<milliseconds>(system_clock::now().time_since_epoch()).count();
     nlohmann::ordered_json line = {{"time", fmt::format("{:%FT%T}.{:03}Z", fmt::gmtime(now / 1000), now % 1000)},
                                    {"event", event}};
-    const nlohmann::json all =
-        std::exchange(file_->states_format, false) ? with_format(FileKind::kAuditLog, fields) : fields;
-    for (const auto& [key, value] : all.items()) line[key] = value;
+    const bool is_first_line = std::exchange(file_->states_format, false);
+    const nlohmann::json members = is_first_line ? with_format(FileKind::kAuditLog, fields) : fields;
+    for (const auto& [key, value] : members.items()) line[key] = value;
     file_->lines.append(line.dump(-1, ' ', /*ensure_ascii=*/true, nlohmann::json::error_handler_t::replace));
   } catch (const std::exception& error) {
     if (file_->error.empty()) file_->error = error.what();

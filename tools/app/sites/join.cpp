@@ -47,14 +47,16 @@ constexpr const char* kTrustWarning =
     "the server and the other sites can learn about this site's images, or reconstruct them, and any of them can spoil "
     "the model";
 
-/// Returns the stem of the certificate's file name, which agon certificates also uses as the common name. Without TLS,
-/// returns the host name. If the server is on this machine, the dataset's name follows, hashed if it could name
-/// anybody.
+/// Returns the name of a site without --name. With TLS, it is the stem of the certificate's file name, which `agon
+/// certificates` also uses as the common name. Otherwise it is the host name.
+/// Several sites may share the server's machine, so there the dataset's name `data` is appended. That name is hashed,
+/// because it could identify somebody.
 std::string default_site_name(const Address& address, const std::string& data) {
   if (const std::string& certificate = address.credentials.certificate; !certificate.empty())
     return utf8_text(std::filesystem::path(certificate).stem().string());
   if (!is_localhost(address.host)) return utf8_text(host_name());
-  // Workers are numbered in the order of the names, which must be that of data.sites for the shards of agon data split.
+  // The shards of `agon data split` keep their names, so that workers are numbered in the same order as with
+  // data.sites.
   const std::string stem = data.substr(0, data.find_last_not_of("0123456789") + 1);
   const bool is_shard = (stem == "worker-" || stem == "site-") && data.size() <= stem.size() + 3;
   return utf8_text(host_name() + "-" + (is_shard ? data : hash_of_names({data}).substr(0, 6)));
@@ -111,7 +113,7 @@ int64_t audit_log_bytes(const std::string& folder) {
   return missing ? 0 : static_cast<int64_t>(bytes);
 }
 
-/// Saves the final models in the site's folder.
+/// Saves the final models in the site's folder, and records a collapse of the run in summary.json.
 struct ModelSaver final : Observer {
   explicit ModelSaver(const std::string& path) : folder(path) {}
   void on_train_end(const Summary& summary, const TrainedModels& models) override {
@@ -126,7 +128,7 @@ struct ModelSaver final : Observer {
   std::string generator;  ///< the path of the first model
 };
 
-/// Takes part in one run, over any number of connections.
+/// Runs one site's side of a run: agrees to the settings, trains, and reconnects when the connection breaks.
 class SiteSession {
  public:
   SiteSession(JoinArguments arguments, Address address, AuditLog log, Site own, const Frontend& frontend,
@@ -173,9 +175,10 @@ class SiteSession {
     check_formats(arguments_.out);
     open_status();
     Clock::time_point waiting_since = Clock::now();
-    std::string last_error, last_printed;
+    std::string last_error;
+    std::string last_printed;
     for (Clock::time_point next_attempt;; std::this_thread::sleep_until(next_attempt)) {
-      next_attempt = Clock::now() + std::chrono::seconds(1);
+      next_attempt = Clock::now() + std::chrono::seconds(1);  // at most one attempt per second
       std::optional<JoinResponse> response;
       try {
         json metadata = parse_json(own_.metadata.to_json());
@@ -187,15 +190,19 @@ class SiteSession {
         throw;
       } catch (const Error& error) {
         monitor_->set_connected(false);
-        const bool may_pass =
+        const bool is_transient =
             dynamic_cast<const ServerUnreachable*>(&error) || (offer_ && error.code() == ErrorCode::kRun);
-        if (!may_pass || Clock::now() - waiting_since > kReconnectTime) throw;
-        const bool persists = std::exchange(last_error, error.what()) == error.what() || !offer_;
-        if (persists && last_printed != last_error)
+        if (!is_transient || Clock::now() - waiting_since > kReconnectTime) throw;
+        // Print each error once. After the site has been accepted, a single failed attempt is not worth a message.
+        const bool persists = last_error == error.what() || !offer_;
+        last_error = error.what();
+        if (persists && last_printed != last_error) {
+          last_printed = last_error;
           frontend_.print(
               "agon: {}; trying again for 24 hours (press Ctrl-C to give up); if the run has ended, ask its operator "
               "for the generator\n",
-              one_line(last_printed = last_error));
+              one_line(last_error));
+        }
         continue;
       }
       if (const auto result = response ? train(*response) : std::nullopt) return *result;
@@ -230,13 +237,16 @@ class SiteSession {
     say("to watch this site, run agon status {}", shell_quote(arguments_.out));
   }
 
+  /// Handles the server's answer to a join request: checks its offer against the site's consent, and updates the
+  /// status.
   void on_accepted(const std::string& payload) {
     RunOffer offer = RunOffer::from_json(payload);
     consent_.load(run_folder(offer));
     consent_.accept_offer(offer.run_id, offer.settings);
-    const bool is_open = needs_auto_config(offer.settings) && !offer.settings.is_set("algorithm.name");
-    say("taking part in {} with the settings {}{}", is_open ? "a run" : config_of(offer.settings).algorithm.name,
-        settings_hash(offer.settings), offer.manifest ? "" : "; waiting for the other sites");
+    const bool algorithm_is_undecided = needs_auto_config(offer.settings) && !offer.settings.is_set("algorithm.name");
+    say("taking part in {} with the settings {}{}",
+        algorithm_is_undecided ? "a run" : config_of(offer.settings).algorithm.name, settings_hash(offer.settings),
+        offer.manifest ? "" : "; waiting for the other sites");
     monitor_->set_connected(true);
     monitor_->update(
         [&](RunStatus& status) { status.run_folder = std::filesystem::path(run_folder(offer)).filename(); });
@@ -246,7 +256,8 @@ class SiteSession {
   /// Returns the site's folder for a run.
   std::string run_folder(const RunOffer& offer) const { return Folder(arguments_.out) / offer.run_id; }
 
-  /// Returns the setup of the run, once the site's policy has accepted it.
+  /// Obtains the run manifest, checks it against the site's consent and resource limits, and returns the run's setup. A
+  /// site that joins a run in progress has received the manifest with the offer; otherwise the server broadcasts it.
   RunSetup accept_run(const JoinResponse& response) {
     if (response.iteration >= 0 && !offer_->manifest)
       fail(ErrorCode::kData, "expected a run manifest for a run in progress, got none; contact the server's operator");
@@ -310,9 +321,9 @@ class SiteSession {
     return std::nullopt;
   }
 
-  /// Logs and returns the result.
+  /// Writes the result of the run to the audit log, tells the user about it, and returns it.
   JoinResult report(const Summary& summary, const json& traffic, const std::string& generator) {
-    JoinResult result{own_.metadata.site, summary, traffic, generator};
+    JoinResult result{.site = own_.metadata.site, .summary = summary, .traffic = traffic, .generator = generator};
     log_.write("finished", result.to_json());
     log_.check();
     say("{} after {} iterations; the generator is {}",
@@ -333,7 +344,8 @@ class SiteSession {
   std::optional<SiteCost> cost_;
 };
 
-/// Restricts this process as the policy demands, loads the site, and returns work(session).
+/// Sets up a site, and returns work(session). Applies the administrator's policy, loads the data, opens the audit log,
+/// and starts the watchdogs for memory and disk. An Error from `work` is written to the audit log and rethrown.
 template <class Work>
 auto with_session(JoinArguments arguments, const Frontend& frontend, bool only_checks, const Work& work) {
   std::signal(SIGPIPE, SIG_IGN);
@@ -349,17 +361,17 @@ auto with_session(JoinArguments arguments, const Frontend& frontend, bool only_c
   umask(077);  // checkpoints are private
   const auto monitor =
       std::make_shared<StatusMonitor>(frontend, "site", arguments.server, only_checks ? "" : arguments.metrics);
-  Site own = load_site(arguments.data, arguments.name, data_options(arguments.reading));
-  if (arguments.name.empty()) own.metadata.site = default_site_name(address, own.metadata.site);
-  DatasetMetadata::from_json(own.metadata.to_json());  // validates the names locally
-  if (!arguments.quiet) frontend.print("agon: site {} with {}\n", own.metadata.site, describe_site(own.metadata));
-  confirm_metadata(own.metadata, arguments, frontend);
-  if (arguments.out.empty()) arguments.out = default_site_folder(own.metadata.site);
+  Site site = load_site(arguments.data, arguments.name, data_options(arguments.reading));
+  if (arguments.name.empty()) site.metadata.site = default_site_name(address, site.metadata.site);
+  DatasetMetadata::from_json(site.metadata.to_json());  // validates the names locally
+  if (!arguments.quiet) frontend.print("agon: site {} with {}\n", site.metadata.site, describe_site(site.metadata));
+  confirm_metadata(site.metadata, arguments, frontend);
+  if (arguments.out.empty()) arguments.out = default_site_folder(site.metadata.site);
   const AuditLog log(Folder(arguments.out) / kAuditLogFile);
   address.audit = log.callback();
   const std::shared_ptr<Device> device =
       open_device(arguments.device, arguments.limits.threads);  // loads its libraries
-  SiteSession session(arguments, address, log, std::move(own), frontend, only_checks, monitor);
+  SiteSession session(arguments, address, log, std::move(site), frontend, only_checks, monitor);
   const Watchdog memory_watchdog(
       "memory", arguments.limits.memory, [before = resident_bytes()] { return resident_bytes() - before; }, log,
       frontend);

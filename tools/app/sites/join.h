@@ -14,7 +14,7 @@ struct JoinArguments {
   std::string server;                ///< HOST:PORT
   std::string data;                  ///< Dataset file or folder.
   std::vector<std::string> reading;  ///< key=value, for read_keys()
-  std::string name;                  ///< By default that of the certificate's file, or of the host.
+  std::string name;  ///< The site's name; by default from the certificate's file name, or the host name.
   std::string device = "auto";
   std::string out;      ///< Folder for the audit log, the checkpoints and the generator.
   std::string consent;  ///< The only settings_hash() to accept; empty: the first one offered.
@@ -44,7 +44,7 @@ JoinResult join(const JoinArguments& arguments, const Frontend& frontend);
 /// Returns the folder that the site with this name uses if JoinArguments::out is empty.
 std::string default_site_folder(const std::string& site);
 
-/// Holds what a server asks of a site, and what the site grants.
+/// Holds what `agon join --check` shows: the server's offer, what the run would cost this site, and the site's limits.
 struct SiteTerms {
   DatasetMetadata site;  ///< As sent to the server.
   RunOffer offer;

@@ -42,7 +42,8 @@ std::vector<std::string> metadata_texts(const std::vector<DatasetMetadata>& site
 }
 
 constexpr int64_t kMaxOfferedSites = 1 << 16;
-constexpr size_t kMaxSettingsBytes = 1 << 22, kMaxManifestBytes = 1 << 28;
+constexpr size_t kMaxSettingsBytes = 1 << 22;
+constexpr size_t kMaxManifestBytes = 1 << 28;
 
 constexpr int64_t kMaxModelPart = 1000;
 
@@ -104,6 +105,7 @@ void check_own_placement(const RunSetup& run, const DatasetMetadata& own, int ra
   }
 }
 
+/// Raises the argument `classes` of every layer in `layers`, including nested ones, to at least `classes`.
 void raise_class_count(nlohmann::json& layers, int64_t classes) {
   if (!layers.is_structured()) return;
   if (layers.contains("layer") && layers.contains("classes") && layers["classes"].is_number() &&
@@ -146,9 +148,12 @@ std::string RunManifest::to_json() const {
 RunManifest RunManifest::from_json(const std::string& text) try {
   const UntrustedJson json = UntrustedJson::parse(text, "the manifest");
   const std::vector<UntrustedJson> pretrained = json.at("pretrained").list(2);
-  return {parse_sites(json.at("sites")), json.at("settings").text(kMaxSettingsBytes),
-          json.at("resumes").flag(),     pretrained[0].flag(),
-          pretrained[1].flag(),          json.contains("program") ? json.at("program").text(64) : ""};
+  return {.sites = parse_sites(json.at("sites")),
+          .settings = json.at("settings").text(kMaxSettingsBytes),
+          .resumes = json.at("resumes").flag(),
+          .pretrained_generator = pretrained[0].flag(),
+          .pretrained_discriminator = pretrained[1].flag(),
+          .program = json.contains("program") ? json.at("program").text(64) : ""};
 } catch (const InvalidState& error) {
   fail_malformed_manifest(error.what());
 }
@@ -211,6 +216,8 @@ RunOffer RunOffer::from_json(const std::string& text) try {
                  .settings = settings_from_server(json.at("settings").text(kMaxSettingsBytes), "the server's offer"),
                  .others = parse_sites(json.at("others")),
                  .missing_sites = json.at("missing_sites").integer(0, kMaxOfferedSites)};
+  // The site verifies the server's automatic settings by deriving them again, which needs the same version of the
+  // rules.
   if (const int64_t recipes = json.contains("recipes") ? json.at("recipes").count() : kRecipeVersion;
       recipes != kRecipeVersion && needs_auto_config(offer.settings))
     fail(ErrorCode::kUsage,
@@ -233,7 +240,10 @@ std::optional<ModelRequest> ModelRequest::from_json(const std::string& text) {
 RunManifest provisional_manifest(const RunOffer& offer, const DatasetMetadata& own) {
   std::vector<DatasetMetadata> sites = offer.others;
   sites.push_back(own);
-  for (int64_t i = 1; i <= offer.missing_sites; ++i) sites.emplace_back(own).site = fmt::format("(missing site {})", i);
+  for (int64_t i = 1; i <= offer.missing_sites; ++i) {
+    sites.push_back(own);
+    sites.back().site = fmt::format("(missing site {})", i);
+  }
   return make_manifest(in_rank_order(sites), offer.settings, /*resumes=*/false);
 }
 

@@ -12,8 +12,8 @@
 
 namespace agon::app {
 
-/// Returns `settings` with room for `classes` classes in the layers that take labels. Settings that come from an
-/// earlier run lack it if a site has brought a new class.
+/// Returns `settings` with the class count of all label-conditioned layers raised to at least `classes`. Settings from
+/// an earlier run need this if a site has brought a new class.
 Settings with_class_count(Settings settings, int64_t classes);
 
 /// Checks that a run with `settings` can train on `sites`. Throws Error(kData) if their datasets are incompatible with
@@ -37,8 +37,9 @@ struct RunManifest {
   static RunManifest from_json(const std::string& text);
 };
 
-/// Returns `settings` with nothing left to choose for `sites`, which are listed in rank order from rank 1. Apart from
-/// run.minutes, a pure function, so that a site can verify the server's result. Throws like auto_config().
+/// Resolves all automatic values in `settings` for `sites`, which are listed in rank order from rank 1. The result is
+/// deterministic, except for the conversion of run.minutes, so that a site can verify the server's result. Throws like
+/// auto_config().
 Settings resolve_for_sites(const Settings& settings, const std::vector<DatasetMetadata>& sites);
 
 /// Builds the manifest for `sites`, which are listed in rank order from rank 1. Throws Error if the algorithm cannot
@@ -65,8 +66,9 @@ struct RunOffer {
   static RunOffer from_json(const std::string& text);
 };
 
-/// Holds a site's request for a part of a pinned model. It takes the place of the dataset metadata in a check,
-/// and the server answers with up to kModelPartBytes of the file.
+/// Holds a site's request for one chunk of a pinned pretrained model, which is one whose hash agon knows. The site
+/// sends it in a check request, in place of its dataset metadata. The server answers with up to kModelPartBytes of the
+/// file.
 struct ModelRequest {
   std::string hash;  ///< SHA-256 of the file
   int64_t part = 0;
@@ -83,8 +85,8 @@ RunManifest provisional_manifest(const RunOffer& offer, const DatasetMetadata& o
 /// Broadcasts the result of `make` from the server and returns it. Collective: the sites call receive_manifest(). If
 /// `make` throws, broadcasts the error instead and rethrows it.
 RunManifest broadcast_manifest(Communicator& processes, const std::function<RunManifest()>& make);
-/// Receives the manifest on a site. If the server sends an error instead, logs it and exits with its code. Throws
-/// Error(kData) if the message is malformed.
+/// Receives the manifest on a site. If the server sends an error instead, waits for the server to abort the run, and
+/// throws that error. Throws Error(kData) if the message is malformed.
 RunManifest receive_manifest(Communicator& processes);
 
 /// Holds what one process needs to construct its Trainer in a run over sites.

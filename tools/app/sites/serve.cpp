@@ -48,7 +48,7 @@ constexpr const char* kNewRunAdvice =
 struct ExpectedSites {
   std::vector<DatasetMetadata> previous;  ///< The sites of the run being resumed.
   std::vector<std::string> names;         ///< Their names.
-  std::set<std::string> part_holders;     ///< The run cannot resume without one of these, which have checkpoint parts.
+  std::set<std::string> part_holders;     ///< Sites that hold a part of a checkpoint; resuming needs one of them.
   int late = 0;                           ///< Number of sites that may be absent at the start.
 };
 
@@ -73,7 +73,8 @@ class SiteRegistry {
     known_ = previous_;
   }
 
-  /// Returns the payload of the join response, or throws Error to reject the site.
+  /// Handles a site's request to join the run, to check its data (--check), or to fetch a part of a pretrained model.
+  /// Returns the payload of the response, or throws Error to reject the site.
   std::string on_join(const JoinRequest& request) {
     const std::lock_guard lock(mutex_);
     if (!arguments_.allow.empty() && std::ranges::count(arguments_.allow, request.name) == 0)
@@ -86,15 +87,17 @@ class SiteRegistry {
     const DatasetMetadata site = DatasetMetadata::from_json(request.metadata);
     check_request(request, site);
     if (request.participates) connected_.insert(request.name);
+    // With --late, a check before the start reserves a slot, which the site can take after the start.
     const bool joins_late =
         !request.participates && !request.run_started && late_ > 0 && !connected_.contains(request.name);
     if (request.participates || joins_late) known_[request.name] = site;
     if (joins_late) may_join_late_.insert(request.name);
-    log(fmt::format("site {} {}: {}", request.name,
-                    request.participates ? "connected"
-                    : joins_late         ? "may join late"
-                                         : "passed the check",
-                    describe_site(site)));
+    const char* outcome = "passed the check";
+    if (request.participates)
+      outcome = "connected";
+    else if (joins_late)
+      outcome = "may join late";
+    log(fmt::format("site {} {}: {}", request.name, outcome, describe_site(site)));
     if (request.participates && !request.run_started) {
       monitor_->on_site_connected(site);
       log_awaited();
@@ -156,8 +159,9 @@ class SiteRegistry {
     if ((request.run_started || !previous_.empty()) && !known_.contains(request.name))
       fail(ErrorCode::kUsage, "the run has started without site {}, and new sites cannot be added to it; {}",
            request.name, kNewRunAdvice);
-    const auto& pinned = request.run_started ? known_ : previous_;
-    if (const auto own = pinned.find(request.name); own != pinned.end() && own->second.to_json() != site.to_json())
+    const auto& fixed_sites = request.run_started ? known_ : previous_;
+    if (const auto recorded = fixed_sites.find(request.name);
+        recorded != fixed_sites.end() && recorded->second.to_json() != site.to_json())
       fail(ErrorCode::kData,
            "the dataset of site {} has changed since the run started; join with the original --data; {}", request.name,
            kNewRunAdvice);
@@ -174,7 +178,8 @@ class SiteRegistry {
         request.run_started && request.participates && settings_.has(key) && settings_.integer(key) > 0)
       fail(ErrorCode::kUsage, "site {} cannot join after the start, because the run sets {}", request.name, key);
   }
-  /// Throws Error(kData) for classes that the operator does not expect. They would enlarge every site's networks.
+  /// Throws Error(kData) if `site` has classes that --classes does not list or, without that flag, too many classes.
+  /// Each extra class would enlarge the networks of every site.
   void check_classes(const DatasetMetadata& site) const {
     constexpr size_t kMaxUnlisted = 1000;
     const std::vector<std::string>& listed = arguments_.classes;
@@ -190,19 +195,26 @@ class SiteRegistry {
       fail(ErrorCode::kData, "expected only the classes {:.300} (--classes), found {} at site {}", format_list(listed),
            site.classes.empty() ? "no labels" : '"' + *unknown + '"', site.site);
   }
-  /// Throws Error(kData) unless `site` can train with the sites so far. A site that has only sent a check request
-  /// yields to one that `participates`, and loses its registration.
+  /// Throws Error(kData) unless the data of `site` are compatible with those of the known sites.
+  /// A site that `participates` takes precedence over sites that have only sent a check request: if one of those
+  /// conflicts with it, that one loses its reserved slot.
   void check_fits(const DatasetMetadata& site, bool participates) {
-    std::vector<DatasetMetadata> all = {site}, tentative;
-    for (const auto& [name, other] : known_)
-      if (name != site.site)
-        (participates && !connected_.contains(name) && !previous_.contains(name) ? tentative : all).push_back(other);
-    check_usable(settings_, all, eval_data_);
+    std::vector<DatasetMetadata> accepted = {site};
+    std::vector<DatasetMetadata> tentative;
+    for (const auto& [name, other] : known_) {
+      if (name == site.site) continue;
+      const bool has_only_checked = !connected_.contains(name) && !previous_.contains(name);
+      if (participates && has_only_checked)
+        tentative.push_back(other);
+      else
+        accepted.push_back(other);
+    }
+    check_usable(settings_, accepted, eval_data_);
     for (const DatasetMetadata& other : tentative) try {
-        all.push_back(other);
-        check_usable(settings_, all, eval_data_);
+        accepted.push_back(other);
+        check_usable(settings_, accepted, eval_data_);
       } catch (const Error& error) {
-        all.pop_back();
+        accepted.pop_back();
         known_.erase(other.site);
         may_join_late_.erase(other.site);
         const std::string reason = one_line(std::string(error.what()).substr(0, 1000));
@@ -225,7 +237,7 @@ class SiteRegistry {
 
   const ServeArguments arguments_;
   const Settings settings_;
-  const RunOffer offer_;  // with what settings_ were resolved from, or they themselves
+  const RunOffer offer_;  // its settings are settings_, or the unresolved ones that they came from
   const std::optional<DataSource> eval_data_;
   const bool resumes_;
   const std::set<std::string> part_holders_;
@@ -243,16 +255,17 @@ class SiteRegistry {
 
 constexpr const char* kOfferFile = ".offer";
 
-/// Returns the settings that the sites of the run in `folder` have agreed to, if they led to `resolved`, so that their
-/// hash survives a resume. Otherwise returns `resolved`.
+/// Returns the settings to offer when the run in `folder` resumes. These are the originally offered settings if they
+/// led to `resolved`, so that the hash to which the sites have consented stays valid. Otherwise returns `resolved`.
 Settings first_offer(const std::string& folder, const Settings& resolved) {
   if (!Folder(folder).has(kOfferFile)) return resolved;
-  const std::string text = Folder(folder).read(kOfferFile), hash = settings_hash(resolved);
+  const std::string text = Folder(folder).read(kOfferFile);  // the hash of the resolved settings, then the offer
+  const std::string hash = settings_hash(resolved);
   return text.starts_with(hash) ? RunOffer::from_json(text.substr(hash.size())).settings : resolved;
 }
 
-/// Refuses `sites` with the `error` that has kept the run from starting, because they would otherwise reconnect for a
-/// day. Returns when all have been told, or after some seconds.
+/// Reopens the port to tell `sites` about the `error` that has kept the run from starting. They would otherwise try to
+/// reconnect for a day. Returns when all sites have been told, or after 15 seconds.
 void dismiss_sites(Address address, const std::set<std::string>& sites, const Error& error) try {
   std::set<std::string> untold = sites;
   const auto refuse = [&](const JoinRequest& request) -> std::string {
@@ -266,7 +279,7 @@ void dismiss_sites(Address address, const std::set<std::string>& sites, const Er
       open_server(address, static_cast<int>(sites.size()), refuse);
     } catch (const SitesAbsent&) {
     }
-} catch (const Error&) {  // The port is gone; `error` matters more.
+} catch (const Error&) {  // The port cannot be reopened. The caller reports the original error.
 }
 
 /// Writes the events of training to the audit log, and keeps the offer for first_offer().
@@ -306,7 +319,7 @@ struct AuditObserver final : Observer {
   std::string folder;
   RunOffer offer;
   const Trainer* running = nullptr;
-  std::set<std::string> absent;  // at the end of the run
+  std::set<std::string> absent;  // the sites without a live worker at the end of the run
   std::shared_ptr<const Sites> sites;
 };
 
@@ -318,6 +331,7 @@ void raise_file_limit() {
   setrlimit(RLIMIT_NOFILE, &limit);
 }
 
+/// Throws Error(kUsage) if a flag of `agon serve` is out of range or contradicts another one.
 void check_serve_arguments(const ServeArguments& arguments) {
   if (arguments.sites < 1) fail(ErrorCode::kUsage, "--sites is {}, expected at least 1", arguments.sites);
   if (arguments.late < 0 || arguments.late >= arguments.sites)
@@ -379,7 +393,8 @@ std::optional<DataSource> open_server_data(const ServeArguments& arguments, cons
   return eval_data;
 }
 
-/// Returns the sites that `run` waits for. After an `outage`, it does not wait for those that had left before.
+/// Returns the sites that `run` waits for. A resumed run expects the sites that it started with. After an `outage`, in
+/// which all sites were lost at once, it does not wait for sites that had left before the latest checkpoint.
 ExpectedSites expected_sites_of(const PreparedRun& run, const ServeArguments& arguments, bool outage) {
   ExpectedSites sites{.late = arguments.late};
   if (run.resumes) sites.previous = served_sites(run.folder);
@@ -390,10 +405,10 @@ ExpectedSites expected_sites_of(const PreparedRun& run, const ServeArguments& ar
          "--sites is {}, but this run started with {} ({}); keep that number, and use --late to resume without some of "
          "them; to train on with other sites, start a new run with --set generator.init_from={}",
          arguments.sites, sites.previous.size(), format_list(sites.names), shell_quote(run.folder));
-  const Sites all(remote_sites(sites.previous));
+  const Sites previous_sites(remote_sites(sites.previous));
   const auto holders_of = [&](const std::vector<std::string>& checkpoints) {
     std::set<std::string> names;
-    for (const int64_t worker : workers_in_parts(checkpoints)) names.insert(all.site_of(worker));
+    for (const int64_t worker : workers_in_parts(checkpoints)) names.insert(previous_sites.site_of(worker));
     return names;
   };
   const std::vector<std::string> checkpoints = list_checkpoints(checkpoint_folder(run.folder));
@@ -445,7 +460,8 @@ class Server {
   TrainResult train_with_sites() {
     joined_.clear();
     audit_->sites = nullptr;
-    // The layers of an earlier run that has provided the settings may have fewer classes than those of this one.
+    // When resuming, ignore an earlier run that provided the initial settings. Its layers may have fewer classes than
+    // those of this run, which would count as a conflict.
     if (std::error_code ignored; arguments_.resume && std::filesystem::is_directory(arguments_.source, ignored) &&
                                  !arguments_.out.empty() && folder_state(arguments_.out) != FolderState::kEmpty)
       arguments_.source.clear();
@@ -467,7 +483,7 @@ class Server {
     return result;
   }
 
-  /// Opens the port, blocks until the sites have joined, and sends them the manifest that it returns.
+  /// Opens the port, and blocks until the sites have joined. Then broadcasts the run manifest to them, and returns it.
   RunManifest admit_sites(const PreparedRun& run, const std::optional<DataSource>& eval_data) {
     const ExpectedSites expected = expected_sites_of(run, arguments_, had_outage_);
     open_audit_log(run);
@@ -497,7 +513,8 @@ class Server {
                                 {"allow", arguments_.allow}});
   }
 
-  /// Tells the operator and the status for whom the server waits. `previous` names the sites of a resumed run.
+  /// Prints which sites the server is waiting for, and records them in the status in `folder`. `previous` names the
+  /// sites of a resumed run.
   void announce(const std::string& folder, const std::vector<std::string>& previous) const {
     const int count = arguments_.sites;
     const std::vector<std::string> names =
@@ -512,10 +529,12 @@ class Server {
       frontend_.print("agon: any certificate of the CA can join; name the sites with --allow\n");
   }
 
-  /// Logs the `error` that ends the server. Sites wait for a restart only if training has failed, as with a full disk.
+  /// Logs the `error` that ends the server, and sends the sites away. If training itself has failed, as with a full
+  /// disk, the sites are left waiting instead, because the server can be restarted.
   void on_error(const Error& error) {
     audit_->log.write("failed", {{"reason", error.what()}, {"exit_code", error.exit_code()}});
-    if (joined_.empty() || (audit_->sites && error.code() == ErrorCode::kRun)) return;
+    const bool failed_in_training = audit_->sites && error.code() == ErrorCode::kRun;
+    if (joined_.empty() || failed_in_training) return;
     close_port();
     dismiss_sites(address_, joined_, error);
   }

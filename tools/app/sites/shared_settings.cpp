@@ -22,9 +22,10 @@
 namespace agon::app {
 namespace {
 
-/// Returns the names of the shared keys, by section. Before you add one, make sure that no value of it reaches the file
-/// system, the network or a program. `backbone` and `layers` can name models, which check_allowed_at_sites() limits to
-/// the pinned ones.
+/// Returns the allowlist of keys that a server may set at its sites: for each section, names separated by spaces.
+/// Before you add a key, make sure that none of its values can make a site access a file, the network or a program.
+/// `backbone` and `layers` can name pretrained models, which check_allowed_at_sites() limits to those with known
+/// hashes.
 const std::map<std::string, std::string>& shared_keys() {
   static const std::string model = "net layers init optimizer learning_rate beta1 beta2 epsilon weight_clip schedule";
   static const std::map<std::string, std::string> keys = {
@@ -48,20 +49,21 @@ const std::map<std::string, std::string>& shared_keys() {
   return keys;
 }
 
-/// Returns whether some algorithm declares `key`, and none as a list or as free text, which could be a path.
+/// Returns true if some algorithm declares `key`, and every such declaration is a number, a boolean or a fixed choice.
+/// Lists and free text are excluded, because they could hold a path.
 bool is_plain_algorithm_key(const std::string& key) {
   bool is_declared = false;
   for (const auto& [name, kind] : algorithm_kinds())
     for (const Settings::Option& option : kind.options) {
       if (option.key != key) continue;
-      const nlohmann::json fallback = parse_toml("value = " + option.value, key).at("value");
-      if (option.choices.empty() && !fallback.is_number() && !fallback.is_boolean()) return false;
+      const nlohmann::json default_value = parse_toml("value = " + option.value, key).at("value");
+      if (option.choices.empty() && !default_value.is_number() && !default_value.is_boolean()) return false;
       is_declared = true;
     }
   return is_declared;
 }
 
-/// Throws Error(kUsage) if the `model` that is named at `where` is not pinned.
+/// Throws Error(kUsage) unless agon knows the hash of the pretrained `model`. `where` names the setting in the message.
 void check_model_is_pinned(const std::string& model, const std::string& where) {
   if (std::ranges::count(pinned_models(), model) == 0)
     fail(ErrorCode::kUsage, "{} names the model \"{}\", but a site loads only those whose hashes it knows: {}", where,
@@ -96,7 +98,8 @@ void check_allowed_at_sites(const Settings& settings) {
          key, settings.integer(key));
 }
 
-/// Throws Error(kUsage) unless this binary has the algorithm in the server's `sections`, on which the keys depend.
+/// Throws Error(kUsage) if this binary lacks the algorithm that the server's settings (`sections`) name. Call it before
+/// checking the keys, because the algorithm determines which keys exist.
 void check_algorithm_is_here(const nlohmann::json& sections, const std::string& origin) {
   const nlohmann::json::json_pointer path("/algorithm/name");
   const bool is_named = sections.contains(path) && sections[path].is_string();
@@ -111,7 +114,8 @@ void check_algorithm_is_here(const nlohmann::json& sections, const std::string& 
 KeyScope key_scope(const std::string& key) {
   const size_t dot = key.find('.');
   if (dot == key.npos || key.find(' ') != key.npos) return KeyScope::kUnlisted;
-  const std::string section = key.substr(0, dot), word = " " + key.substr(dot + 1) + " ";
+  const std::string section = key.substr(0, dot);
+  const std::string word = " " + key.substr(dot + 1) + " ";
   if (section == "data" || is_machine_specific(key)) return KeyScope::kLocal;
   if (shared_keys().contains(section) && (" " + shared_keys().at(section) + " ").find(word) != key.npos)
     return KeyScope::kShared;
@@ -134,7 +138,8 @@ std::string shared_toml(const Settings& settings) {
   for (const Settings::Option& option : settings.options())
     if (settings.is_set(option.key) && key_scope(option.key) == KeyScope::kShared)
       lines[option.key] = to_toml(settings.raw(option.key));
-  // With a deadline the record changes, which must not void a site's consent, so the Trainer sends it.
+  // With a deadline, run.rescheduled changes during the run, which would change the hash that sites have consented to.
+  // The Trainer sends that key instead.
   if (const RunConfig::Run& run = config_of(settings).run; run.minutes > 0 || run.rescheduled.empty())
     lines.erase("run.rescheduled");
   std::string text;

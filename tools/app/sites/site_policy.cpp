@@ -59,12 +59,13 @@ void Consent::save(const std::string& folder) const {
 void Consent::load(const std::string& folder) {
   check_formats(folder);
   if (const std::string file = Folder(folder) / kOriginFile; std::filesystem::exists(file))
-    if (const std::string first = UntrustedJson::parse(read_text(file), file).at("server").text(1000); first != server_)
+    if (const std::string recorded_server = UntrustedJson::parse(read_text(file), file).at("server").text(1000);
+        recorded_server != server_)
       fail(
           ErrorCode::kUsage,
           "this site took part in that run at {}, and not at {}; only if you know that its server has moved, remove {} "
           "and join again",
-          first, server_, file);
+          recorded_server, server_, file);
   if (resolved_ || hash_.empty() || !Folder(folder).has("consent")) return;
   const std::string config = Folder(folder) / "config.toml";
   const Settings saved = resolve_settings(read_text(config), config, {});
@@ -78,7 +79,9 @@ void Consent::accept_offer(const std::string& run_id, const Settings& offer) {
          run_id);
   const std::string hash = settings_hash(offer);
   // A restarted server offers the settings that it has resolved.
-  if (!hash_.empty() && hash != hash_ && !(resolved_ && hash == settings_hash(*resolved_))) {
+  const auto is_resolved_hash = [&] { return resolved_ && hash == settings_hash(*resolved_); };
+  if (!hash_.empty() && hash != hash_ && !is_resolved_hash()) {
+    // Compare the new offer with both the last offer and its resolved form, and report the shorter list of changes.
     if (offer_)
       fail_changed_settings(std::ranges::min(changed_keys(*offer_, offer),
                                              changed_keys(resolved_.value_or(*offer_), offer), {},
@@ -104,20 +107,24 @@ SiteCost estimate_site_cost(const RunSetup& run, const DatasetMetadata& own, boo
   const nlohmann::json estimate = plan(whole_run ? run.settings : first_iterations(run.settings), shape_of(run.data));
   const auto number = [&](const char* path) { return estimate.value(nlohmann::json::json_pointer(path), 0.0); };
   const auto workers = static_cast<double>(own.workers.size());
-  const double generator = number("/memory/results");
+  const double generator_bytes = number("/memory/results");
   // Frozen parameters are copied a few times while they are loaded, hashed and exported, but never sent.
-  const double frozen = sizeof(float) * number("/frozen/generator");
-  double all_frozen = 0;
+  const double frozen_generator_bytes = sizeof(float) * number("/frozen/generator");
+  double all_frozen_bytes = 0;
   for (const nlohmann::json& count : estimate.value("frozen", nlohmann::json::object()))
-    all_frozen += sizeof(float) * count.get<double>();
-  constexpr int kCheckpoints = 4;  // the server's two and an uncommitted one are kept while another is written
-  SiteCost cost{.memory = workers * number("/memory/per_worker") + 3 * generator + 4 * all_frozen,
-                .disk = workers * kCheckpoints * number("/memory/checkpoint_per_worker") + generator + frozen,
-                .received = generator};
+    all_frozen_bytes += sizeof(float) * count.get<double>();
+  // A site keeps the server's two checkpoints and an uncommitted one while it writes a fourth.
+  constexpr int kCheckpoints = 4;
+  SiteCost cost{.memory = workers * number("/memory/per_worker") + 3 * generator_bytes + 4 * all_frozen_bytes,
+                .disk = workers * kCheckpoints * number("/memory/checkpoint_per_worker") + generator_bytes +
+                        frozen_generator_bytes,
+                .received = generator_bytes};
   for (const int64_t samples : sizes_of(own.workers))
     cost.memory += static_cast<double>(samples) * number("/memory/features_per_sample");
-  for (int64_t worker = 0; const nlohmann::json& traffic : estimate["traffic"]["by_worker"]) {
-    if (run.data.sites->site_of(worker++) != own.site) continue;
+  int64_t next_worker = 0;
+  for (const nlohmann::json& traffic : estimate["traffic"]["by_worker"]) {
+    const int64_t worker = next_worker++;
+    if (run.data.sites->site_of(worker) != own.site) continue;
     for (const auto& [kind, bytes] : traffic.items()) {
       cost.sent += bytes["sent_bytes"].get<double>();
       cost.received += bytes["received_bytes"].get<double>();
@@ -140,7 +147,10 @@ void SiteLimits::check(const SiteCost& cost) const {
 }
 
 int64_t resident_bytes() {
-  int64_t size = 0, resident = 0, files = 0;
+  // The first three fields of statm, in pages.
+  int64_t size = 0;
+  int64_t resident = 0;
+  int64_t files = 0;
   std::ifstream("/proc/self/statm") >> size >> resident >> files;
   return (resident - files) * sysconf(_SC_PAGESIZE);
 }

@@ -22,8 +22,9 @@ class Consent {
 
   /// Writes the consent to the site's `folder` for this run. Call it after accept_manifest().
   void save(const std::string& folder) const;
-  /// Recalls the resolved settings from `folder` if an earlier process saved the same consent there. Throws
-  /// Error(kUsage) if the folder belongs to another server, which any of the run's sites could have told its ID.
+  /// Restores the resolved settings from `folder` if an earlier process has saved the same consent there. Throws
+  /// Error(kUsage) if the folder was written for another server: a run's ID is known to all its sites, so it does not
+  /// prove that the server is the same.
   void load(const std::string& folder);
 
   /// Accepts the server's offer. Throws Error(kUsage) if the site has agreed to another run or other settings.
@@ -46,7 +47,8 @@ struct SiteCost {
   double disk = 0;      ///< bytes for checkpoints and the final generator
   double sent = 0;      ///< bytes over the whole run
   double received = 0;  ///< bytes over the whole run
-  /// Describes the tensors that it sends: for a program, all that it may send; otherwise the kinds of its traffic.
+  /// Describes what the site sends: the kinds of messages of a built-in algorithm, or every tensor that a user's own
+  /// program may send.
   std::set<std::string> outgoing = {};
 };
 /// Estimates the cost of `run` at the site `own` by a dry run, which takes up to seconds. Unless `whole_run`, it covers
@@ -68,7 +70,7 @@ int64_t resident_bytes();
 /// Returns the total size of the files in `folder`, in bytes.
 int64_t folder_bytes(const std::string& folder);
 
-/// Ends the process if it exceeds one of SiteLimits after all, because estimates can be wrong.
+/// Exits the process if its measured memory or disk use exceeds a limit of SiteLimits, because estimates can be wrong.
 class Watchdog {
  public:
   /// Starts comparing `used` with `limit`, both in bytes, 50 times a second. `resource` is "memory" or "disk".

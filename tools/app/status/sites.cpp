@@ -15,12 +15,12 @@ Address parse_address(const std::string& text, const Credentials& files) {
   const int port = is_number ? std::stoi(digits) : 0;
   if (colon == 0 || port < 1 || port > 65535)
     fail(ErrorCode::kUsage, "expected HOST:PORT, such as server.example.org:7000, got {}", text);
-  const int given = !files.certificate.empty() + !files.key.empty() + !files.authority.empty();
-  if (given != 0 && given != 3)
+  const int tls_files = !files.certificate.empty() + !files.key.empty() + !files.authority.empty();
+  if (tls_files != 0 && tls_files != 3)
     fail(ErrorCode::kUsage,
          "expected all of --cert, --key and --ca, got {} of them; pass all three, or none for a run on one machine",
-         given);
-  if (given == 0 && !files.revocations.empty())
+         tls_files);
+  if (tls_files == 0 && !files.revocations.empty())
     fail(ErrorCode::kUsage, "--crl needs TLS; pass --cert, --key and --ca, too");
   Address address{.host = text.substr(0, colon), .port = static_cast<uint16_t>(port)};
   address.credentials = files;
@@ -31,29 +31,28 @@ std::string describe_site(const DatasetMetadata& site) {
   int64_t samples = 0;
   for (const auto& counts : site.workers)
     for (const int64_t count : counts) samples += count;
-  return fmt::format("{} {} of {} x {} x {}{}{}{} for {} worker{}", format_count(samples),
-                     !site.points                    ? "images"
-                     : site.height * site.width == 1 ? "points"
-                                                     : "float samples",
-                     site.channels, site.height, site.width,
-                     site.classes.empty()
-                         ? ""
-                         : fmt::format(" in {} class{}", site.classes.size(), site.classes.size() == 1 ? "" : "es"),
-                     site.annotations.mask_values.empty() ? "" : ", with masks,",
-                     site.annotations.attributes.empty() ? "" : " with attributes", site.workers.size(),
+  const char* kind = "images";
+  if (site.points) kind = site.height * site.width == 1 ? "points" : "float samples";
+  std::string classes;
+  if (!site.classes.empty())
+    classes = fmt::format(" in {} class{}", site.classes.size(), site.classes.size() == 1 ? "" : "es");
+  const char* masks = site.annotations.mask_values.empty() ? "" : ", with masks,";
+  const char* attributes = site.annotations.attributes.empty() ? "" : " with attributes";
+  return fmt::format("{} {} of {} x {} x {}{}{}{} for {} worker{}", format_count(samples), kind, site.channels,
+                     site.height, site.width, classes, masks, attributes, site.workers.size(),
                      site.workers.size() == 1 ? "" : "s");
 }
 
 nlohmann::json traffic_by_site(const CommStats& comm_stats, const Sites& sites) {
-  std::map<std::string, std::map<std::string, std::map<std::string, int64_t>>> all;
+  std::map<std::string, std::map<std::string, std::map<std::string, int64_t>>> traffic;
   for (const auto& [key, counters] : comm_stats.entries()) {
     const auto [kind, worker] = key;
     if (worker < 0 || worker >= std::ssize(sites.all().workers)) continue;
-    auto& bytes = all[sites.site_of(worker)][name(kind)];
+    auto& bytes = traffic[sites.site_of(worker)][name(kind)];
     bytes["sent_bytes"] += counters.sent.bytes;
     bytes["received_bytes"] += counters.received.bytes;
   }
-  return all;
+  return traffic;
 }
 
 }  // namespace agon::app

@@ -66,7 +66,8 @@ RunStatus parse_status_file(const std::string& file) try {
   fail(ErrorCode::kData, "{} is damaged ({}); remove it", file, error.what());
 }
 
-/// Returns the status of a folder whose process has kept none, such as a program of your own with a RunFolder.
+/// Returns the status of a folder without a status file. A site's subfolder for one run uses the status of its parent.
+/// For a run folder, such as that of a user's own training loop, the status is derived from the last checkpoint.
 RunStatus status_without_file(const std::string& folder) {
   const std::filesystem::path path = std::filesystem::weakly_canonical(std::filesystem::absolute(folder));
   if (Folder(folder).has("consent")) {  // a site's subfolder for one run
@@ -103,11 +104,12 @@ std::string RunStatus::awaited_sites() const {
 }
 
 std::vector<std::vector<std::string>> RunStatus::rows() const {
-  std::vector<std::vector<std::string>> all;
+  std::vector<std::vector<std::string>> table;
   const auto add = [&](const char* name, const std::string& value) {
-    if (!value.empty()) all.push_back({name, value});
+    if (!value.empty()) table.push_back({name, value});
   };
-  add("state", state != "waiting" ? state : role == "site" ? "waiting for the other sites" : "waiting for sites");
+  const char* const waiting_text = role == "site" ? "waiting for the other sites" : "waiting for sites";
+  add("state", state == "waiting" ? waiting_text : state);
   add("error", error);
   add(role == "site" ? "server" : "address", address);
   if (role == "server" && is_live()) add("connected", fmt::format("{} of {}", connected_sites(), expected_sites));
@@ -120,18 +122,18 @@ std::vector<std::vector<std::string>> RunStatus::rows() const {
                     iterations_per_second ? fmt::format(", {} it/s", format_number(*iterations_per_second)) : ""));
   if (seconds_left) add("time left", format_duration(*seconds_left));
   if (traffic_bytes > 0) add("traffic", format_bytes(static_cast<double>(traffic_bytes)));
-  if (updated > 0 && updated < 1e11)
+  if (updated > 0 && updated < 1e11)  // A damaged file could hold a time that gmtime() rejects.
     add("updated", fmt::format("{:%F %T} UTC", fmt::gmtime(static_cast<std::time_t>(updated))));
-  return all;
+  return table;
 }
 
 std::vector<std::vector<std::string>> RunStatus::site_rows() const {
   if (sites.empty()) return {};
-  std::vector<std::vector<std::string>> all = {{"site", "state", "sent", "received", "data"}};
+  std::vector<std::vector<std::string>> table = {{"site", "state", "sent", "received", "data"}};
   for (const SiteStatus& site : sites)
-    all.push_back({site.name, site.state, format_bytes(static_cast<double>(site.sent_bytes)),
-                   format_bytes(static_cast<double>(site.received_bytes)), site.data.empty() ? "-" : site.data});
-  return all;
+    table.push_back({site.name, site.state, format_bytes(static_cast<double>(site.sent_bytes)),
+                     format_bytes(static_cast<double>(site.received_bytes)), site.data.empty() ? "-" : site.data});
+  return table;
 }
 
 json RunStatus::to_json() const {
@@ -146,7 +148,8 @@ json RunStatus::to_json() const {
 }
 
 RunStatus checkpoint_status(const std::string& folder) try {
-  const std::string config = Folder(folder) / "config.toml", file = Folder(folder) / "summary.json";
+  const std::string config = Folder(folder) / "config.toml";
+  const std::string file = Folder(folder) / "summary.json";
   const json settings = parse_toml(read_text(config), config);
   const json summary = std::filesystem::exists(file) ? read_json_file(file) : json::object();
   if (!summary.is_object()) fail(ErrorCode::kData, "{} is damaged; restore it", file);
@@ -168,7 +171,8 @@ RunStatus checkpoint_status(const std::string& folder) try {
 }
 
 RunStatus read_status(const std::string& folder) try {
-  const std::string file = Folder(folder) / kStatusFile, lock = Folder(folder) / kStatusLockFile;
+  const std::string file = Folder(folder) / kStatusFile;
+  const std::string lock = Folder(folder) / kStatusLockFile;
   if (!std::filesystem::exists(file)) return status_without_file(folder);
   const bool was_locked = is_locked(lock);  // The process may end, or another may start, while the file is read.
   RunStatus status = parse_status_file(file);

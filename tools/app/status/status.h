@@ -12,8 +12,8 @@ namespace agon::app {
 /// Describes one site of a run.
 struct SiteStatus {
   std::string name;
-  /// Is "awaited", "connected", "lost" during training, "disconnected" otherwise, as after the
-  /// end, or "local" in a run without a server.
+  /// Is "awaited" before the site connects, "connected", "lost" if the connection broke during training, "disconnected"
+  /// if it ended at another time, or "local" in a run without a server.
   std::string state = "awaited";
   std::string data = {};       ///< See describe_site(); empty until the site is known.
   int64_t workers = 0;         ///< 0 until training starts. Workers are numbered in the order of the sites.
@@ -59,7 +59,8 @@ struct RunStatus {
 /// without recording it is "killed". Throws Error(kData) if the folder holds no run (yet), or cannot be read.
 RunStatus read_status(const std::string& folder);
 
-/// Returns what a run folder says about its last checkpoint, whatever status.json does. Throws Error(kData).
+/// Returns the status as of a run's last checkpoint, from config.toml, summary.json and failure.txt in `folder`.
+/// Ignores status.json. Throws Error(kData) if a file is damaged.
 RunStatus checkpoint_status(const std::string& folder);
 
 }  // namespace agon::app

@@ -94,11 +94,15 @@ void StatusMonitor::close(const std::optional<std::string>& error) {
   writer_ = {};
   status();  // reads the latest iteration
   update([&](RunStatus& status) {
-    status.state = error ? "failed" : interrupted_ ? "interrupted" : "finished";
+    if (error)
+      status.state = "failed";
+    else
+      status.state = interrupted_ ? "interrupted" : "finished";
     status.error = one_line(error.value_or("").substr(0, 2000));  // It may quote a peer.
     status.seconds_left.reset();
   });
-  if (const std::string problem = folder_.empty() ? "" : write(); !problem.empty() && !error)
+  const std::string problem = folder_.empty() ? "" : write();
+  if (!problem.empty() && !error)
     frontend_.print("agon: warning: agon status does not describe this run: {}\n", problem);
   lock_.reset();
   endpoint_.reset();
@@ -174,16 +178,16 @@ void StatusMonitor::set_connected(bool connected) {
 void StatusMonitor::read_trainer(RunStatus& status) const {
   const World& world = trainer_->context().world();
   for (SiteStatus& site : status.sites) site.sent_bytes = site.received_bytes = 0;
-  int64_t of_sites = 0;
+  int64_t bytes_of_listed_sites = 0;
   for (const auto& [key, counters] : world.comm_stats().entries()) {
     const int64_t worker = key.second;
     if (worker < 0 || worker >= std::ssize(site_of_worker_) || site_of_worker_[worker] < 0) continue;
     SiteStatus& site = status.sites[site_of_worker_[worker]];
     site.sent_bytes += counters.sent.bytes;
     site.received_bytes += counters.received.bytes;
-    of_sites += counters.sent.bytes + counters.received.bytes;
+    bytes_of_listed_sites += counters.sent.bytes + counters.received.bytes;
   }
-  status.traffic_bytes = status.role == "site" ? of_sites : world.comm_stats().total().bytes;
+  status.traffic_bytes = status.role == "site" ? bytes_of_listed_sites : world.comm_stats().total().bytes;
   for (int64_t worker = 0; worker < std::ssize(site_of_worker_); ++worker) {
     if (site_of_worker_[worker] < 0) continue;
     std::string& state = status.sites[site_of_worker_[worker]].state;
@@ -215,6 +219,7 @@ void StatusMonitor::on_train_begin(const Trainer& trainer) {
     for (size_t i = 0; data.sites && i < data.sites->metadata().size(); ++i) {
       const DatasetMetadata& site = data.sites->metadata()[i];
       if (!is_site) status.sites.push_back({site.site, "awaited", describe_site(site)});
+      // A site lists only itself, so the workers of other sites map to -1.
       const bool is_listed = status.sites.back().name == site.site;
       if (is_listed) status.sites.back().workers = std::ssize(site.workers);
       site_of_worker_.insert(site_of_worker_.end(), site.workers.size(), is_listed ? std::ssize(status.sites) - 1 : -1);
@@ -251,13 +256,18 @@ std::vector<std::string> expected_site_names(int count, const std::vector<std::s
   std::set<std::string> names(previous.begin(), previous.end());
   if (std::ssize(names) >= count) return {names.begin(), names.end()};
   names.insert(allowed.begin(), allowed.end());
-  const std::filesystem::path own = credentials.certificate;
-  std::error_code ignored;
-  if (allowed.empty() && own.filename() == "server.crt" && own.parent_path() / "ca.crt" == credentials.authority)
-    for (const auto& file : std::filesystem::directory_iterator(std::filesystem::absolute(own).parent_path(), ignored))
-      if (const std::string name = file.path().stem();
-          file.path().extension() == ".crt" && name != "ca" && name != "server")
-        names.insert(utf8_text(name));
+  const std::filesystem::path certificate = credentials.certificate;
+  // In a folder from `agon certificates`, every other certificate beside the server's belongs to a site.
+  const bool is_agon_folder =
+      certificate.filename() == "server.crt" && certificate.parent_path() / "ca.crt" == credentials.authority;
+  if (allowed.empty() && is_agon_folder) {
+    std::error_code ignored;
+    const std::filesystem::path folder = std::filesystem::absolute(certificate).parent_path();
+    for (const auto& file : std::filesystem::directory_iterator(folder, ignored)) {
+      const std::string name = file.path().stem();
+      if (file.path().extension() == ".crt" && name != "ca" && name != "server") names.insert(utf8_text(name));
+    }
+  }
   return {names.begin(), names.end()};
 }
 

@@ -32,7 +32,8 @@ class StatusMonitor final : public Observer {
 
   /// Starts writing the status to `folder`, which must exist. Later calls do nothing.
   void open(const std::string& folder);
-  /// Returns work(), and records how it has ended. Then stops writing and serving the status.
+  /// Calls `work` and returns its result. Records whether the run has finished, was interrupted or has thrown, and then
+  /// stops writing and serving the status.
   template <class Work>
   auto watch(const Work& work) {
     try {
@@ -56,12 +57,12 @@ class StatusMonitor final : public Observer {
   /// Records that a site has left the waiting server.
   void on_site_left(const std::string& name);
 
-  /// Describes the site that this process is.
+  /// Records the name, data and classes of the site that this process runs.
   void set_own_site(const DatasetMetadata& site);
   /// Records whether this site is connected, and so is "waiting" rather than "connecting".
   void set_connected(bool connected);
 
-  /// Returns a counter for Trainer::set_progress_counter(), to be used if the front end's is not.
+  /// Returns the counter that a site passes to Trainer::set_progress_counter(). Other roles use Frontend::progress.
   std::atomic<int64_t>& progress_counter() { return own_progress_; }
 
   // See Observer.
@@ -81,22 +82,23 @@ class StatusMonitor final : public Observer {
   std::atomic<int64_t> own_progress_ = 0;
   const std::atomic<int64_t>& progress_;
 
-  mutable std::mutex mutex_;  // for the next group
+  mutable std::mutex mutex_;  // guards the members from status_ to site_of_worker_
   mutable RunStatus status_;
   std::set<std::string> expected_names_;
   bool interrupted_ = false;
   const Trainer* trainer_ = nullptr;
   std::vector<int64_t> site_of_worker_;  // [workers], index into status_.sites, or -1
 
-  std::string folder_, written_;
+  std::string folder_;
+  std::string written_;  // the text that was last written to the status file
   std::optional<FileLock> lock_;
   std::shared_ptr<void> endpoint_;
   std::jthread writer_;
 };
 
-/// Returns the names of the sites that a server may expect: those of the run so far, `previous`, and if these are fewer
-/// than `count`, those that it allows. Without such a list, these are the sites in the folder of `agon certificates`
-/// that its own certificate is in, if any.
+/// Returns the names of the sites that a server may expect, for display. These are the `previous` sites of a resumed
+/// run and, if they are fewer than `count`, the `allowed` ones. If `allowed` is empty and the server's certificate is
+/// in a folder from `agon certificates`, the sites with a certificate in that folder take its place.
 std::vector<std::string> expected_site_names(int count, const std::vector<std::string>& previous,
                                              const std::vector<std::string>& allowed, const Credentials& credentials);
 

@@ -37,7 +37,10 @@ void Progress::show(const std::string& line, double fraction, bool force) {
     return;
   }
   std::string text = line.substr(0, columns > 1 ? columns - 1 : 0);
-  if (const size_t space = columns > text.size() + 5 ? columns - text.size() - 5 : 0; space >= 8) {
+  // Put a bar of 8 to 30 characters before the text, if the line has room for it and a margin.
+  constexpr size_t kMargin = 5;
+  const size_t space = columns > text.size() + kMargin ? columns - text.size() - kMargin : 0;
+  if (space >= 8) {
     const size_t width = std::min<size_t>(space, 30);
     const auto full = static_cast<size_t>(std::clamp(fraction, 0.0, 1.0) * static_cast<double>(width));
     std::string bar;
@@ -54,12 +57,13 @@ void Progress::on_train_begin(const Trainer& trainer) {
   clear();
   const DataSource& data = trainer.data();
   sites_ = data.sites;
-  frontend_.print("{} on {}: {} {}, batch size {}, {}\n", config_of(settings).algorithm.name,
-                  !data.sites                          ? data.train.name()
-                  : data.sites->metadata().size() == 1 ? "1 site"
-                                                       : fmt::format("{} sites", data.sites->metadata().size()),
-                  gan.workers, gan.workers == 1 ? "worker" : "workers", gan.batch,
-                  trainer.context().device()->description());
+  const auto data_name = [&]() -> std::string {
+    if (!data.sites) return data.train.name();
+    const size_t count = data.sites->metadata().size();
+    return count == 1 ? "1 site" : fmt::format("{} sites", count);
+  };
+  frontend_.print("{} on {}: {} {}, batch size {}, {}\n", config_of(settings).algorithm.name, data_name(), gan.workers,
+                  gan.workers == 1 ? "worker" : "workers", gan.batch, trainer.context().device()->description());
   if (const World& world = trainer.context().world(); world.is_distributed())
     frontend_.print("processes: {}, transport: {}\n", connected_ranks(world.processes()).size(),
                     world.transport().name());
@@ -98,6 +102,7 @@ void Progress::on_log(const LogRecord& record) {
 
 void Progress::on_evaluate(int64_t iteration, double, const Scores& scores) {
   const auto is_shown = [&](const std::string& key) { return key == "fd" || key == scores.score_name; };
+  // Print the caveat once, unless it concerns only scores that the progress line does not show.
   const bool matters =
       scores.unreliable.empty() || scores.too_few_real_samples() || std::ranges::any_of(scores.unreliable, is_shown);
   if (const std::string remark = scores.caveat(); matters && !remark.empty() && !remark_shown_) {

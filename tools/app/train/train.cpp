@@ -38,14 +38,14 @@ namespace {
 void check_config_complete(const Settings& settings, const std::string& text, const std::string& config,
                            const std::vector<std::string>& overrides) {
   const nlohmann::json recorded = parse_toml(text, config);
-  const nlohmann::json all = parse_toml(settings.to_toml(), config);
+  const nlohmann::json resolved = parse_toml(settings.to_toml(), config);
   std::vector<std::string> missing;
-  for (const auto& [section, keys] : all.items())
+  for (const auto& [section, keys] : resolved.items())
     for (const auto& [name, value] : keys.items()) {
       const std::string key = section + "." + name;
-      const bool given = std::ranges::any_of(
+      const bool is_overridden = std::ranges::any_of(
           overrides, [&](const std::string& assignment) { return assignment.substr(0, assignment.find('=')) == key; });
-      if (!given && !recorded.value(section, nlohmann::json::object()).contains(name)) missing.push_back(key);
+      if (!is_overridden && !recorded.value(section, nlohmann::json::object()).contains(name)) missing.push_back(key);
     }
   if (!missing.empty())
     fail(ErrorCode::kData, "{} lacks {}{}: it is corrupt; restore it, or pass the missing keys with --set", config,
@@ -54,26 +54,26 @@ void check_config_complete(const Settings& settings, const std::string& text, co
 
 /// Returns all overrides as key=value, in rising precedence.
 std::vector<std::string> overrides_of(const SettingsArguments& arguments) {
-  std::vector<std::string> all = arguments.assignments;
+  std::vector<std::string> overrides = arguments.assignments;
   const auto add = [&](const char* key, const auto& value) {
-    if (value) all.push_back(fmt::format("{}={}", key, *value));
+    if (value) overrides.push_back(fmt::format("{}={}", key, *value));
   };
   const auto names_sites = [](const std::string& assignment) {
     return assignment.starts_with("data.sites") || assignment.starts_with("data.site_column") ||
            (assignment.starts_with("data.images") && assignment.find("{site") != std::string::npos);
   };
-  all.insert(all.end(), arguments.reading.begin(), arguments.reading.end());
-  if (arguments.workers && std::ranges::any_of(all, names_sites))
+  overrides.insert(overrides.end(), arguments.reading.begin(), arguments.reading.end());
+  if (arguments.workers && std::ranges::any_of(overrides, names_sites))
     fail(ErrorCode::kUsage,
          "--workers does not apply with data.sites, --site-column or {{site}}, where the sites bring the workers; "
          "remove it");
-  if (!arguments.data.empty()) all.push_back("data.path=" + arguments.data);
-  if (!arguments.device.empty()) all.push_back("run.device=" + arguments.device);
+  if (!arguments.data.empty()) overrides.push_back("data.path=" + arguments.data);
+  if (!arguments.device.empty()) overrides.push_back("run.device=" + arguments.device);
   add("run.seed", arguments.seed);
   add("run.iterations", arguments.iterations);
   add("run.minutes", arguments.minutes);
   add("world.workers", arguments.workers);
-  return all;
+  return overrides;
 }
 
 /// Returns the settings that the arguments name or, without any, the defaults.
@@ -96,7 +96,7 @@ NamedSettings read_named_settings(const SettingsArguments& arguments) {
   return {source, std::move(settings)};
 }
 
-/// Returns whether there is nothing to train on unless the arguments name it.
+/// Returns true if the user must name a dataset. Only a user's own training program can have a default data.path.
 bool lacks_default_data() {
   return !main_program() || resolve_settings("", "the defaults", {}).text("data.path").empty();
 }
@@ -107,20 +107,25 @@ const char* ways_to_start() {
                         : "--data PATH, a preset or a TOML file (agon presets lists them)";
 }
 
-/// Keeps the iteration at which the heads join if a run is extended, which would otherwise switch them off again.
-/// Returns false if that has to wait until a budget has been converted to iterations.
+/// Adjusts discriminator.backbone_start when a run with the settings `before` is extended.
+/// That key is the fraction of the run after which the feature discriminators start to train. In a longer run, the same
+/// fraction would come later and switch them off again, so it is scaled down to keep the iteration.
+/// Returns false if the new length is unknown until the budget has been converted to iterations; call it again then.
 bool keep_backbone_start(Settings& settings, const Settings& before) {
-  const RunConfig &now = config_of(settings), &then = config_of(before);
-  const double start = then.discriminator.backbone_start;
-  if (start == 0 || start == 1 || now.discriminator.backbone_start != start) return true;
-  const bool has_iterations = now.run.iterations.word.empty();
-  if (!has_iterations && (now.run.tflop == 0 || then.run.tflop == 0)) return false;
-  const double growth = has_iterations
-                            ? static_cast<double>(now.run.iterations.value) / static_cast<double>(iterations_of(before))
-                            : now.run.tflop / then.run.tflop;
-  const int64_t planned = iterations_of(before),
-                last = RunSchedule(planned, now.run.rescheduled.empty() ? then.run.rescheduled : "").last();
-  if (const double factor = growth * static_cast<double>(planned) / static_cast<double>(last); factor > 1)
+  const RunConfig& new_config = config_of(settings);
+  const RunConfig& old_config = config_of(before);
+  const double start = old_config.discriminator.backbone_start;
+  if (start == 0 || start == 1 || new_config.discriminator.backbone_start != start) return true;
+  const bool has_iterations = new_config.run.iterations.word.empty();  // a number, rather than "auto"
+  if (!has_iterations && (new_config.run.tflop == 0 || old_config.run.tflop == 0)) return false;
+  const double growth =
+      has_iterations ? static_cast<double>(new_config.run.iterations.value) / static_cast<double>(iterations_of(before))
+                     : new_config.run.tflop / old_config.run.tflop;
+  const int64_t planned = iterations_of(before);
+  // A deadline may have shortened the earlier run, so that it ended before its planned iteration.
+  const int64_t last_iteration =
+      RunSchedule(planned, new_config.run.rescheduled.empty() ? old_config.run.rescheduled : "").last();
+  if (const double factor = growth * static_cast<double>(planned) / static_cast<double>(last_iteration); factor > 1)
     settings.set(fmt::format("discriminator.backbone_start={}", start / factor));
   return true;
 }
@@ -135,11 +140,12 @@ std::string config_to_resume(const std::string& folder, Communicator& processes)
 /// Reads the run in `folder` for resuming. Its settings are its config.toml with the overrides. Collective.
 PreparedRun read_resumed_run(const TrainArguments& arguments, const std::string& folder, bool is_served,
                              const Frontend& frontend) {
-  const std::string config = Folder(folder) / "config.toml", text = config_to_resume(folder, *frontend.processes);
+  const std::string config = Folder(folder) / "config.toml";
+  const std::string text = config_to_resume(folder, *frontend.processes);
   PreparedRun run{folder, settings_of_config(text, config, overrides_of(arguments)), /*resumes=*/true, arguments.quiet};
   const Settings& before = run.previous.emplace(settings_of_config(text, config, {}));
-  const nlohmann::json algorithm = run.settings.raw("algorithm.name"),
-                       recorded = parse_toml(text, config).value("/algorithm/name"_json_pointer, algorithm);
+  const nlohmann::json algorithm = run.settings.raw("algorithm.name");
+  const nlohmann::json recorded = parse_toml(text, config).value("/algorithm/name"_json_pointer, algorithm);
   if (algorithm != recorded)
     fail(ErrorCode::kUsage, "{} was started with algorithm.name = {}; choose another --out to train {}", folder,
          json_text(recorded), json_text(algorithm));
@@ -157,8 +163,8 @@ PreparedRun read_resumed_run(const TrainArguments& arguments, const std::string&
   return run;
 }
 
-/// Throws Error(kUsage) unless the `named` settings have the algorithm and the networks of the resumed `run`. They are
-/// not applied. `argument` is what has named them.
+/// Throws Error(kUsage) if the preset or file that the user has `named` selects another algorithm or other networks
+/// than the resumed `run` has. `argument` is that name as the user typed it, for the message.
 void check_same_networks(const PreparedRun& run, const NamedSettings& named, const std::string& argument) {
   for (const char* key :
        {"algorithm.name", "generator.net", "generator.layers", "discriminator.net", "discriminator.layers"}) {
@@ -170,7 +176,8 @@ void check_same_networks(const PreparedRun& run, const NamedSettings& named, con
   }
 }
 
-/// Prints the `settings` that a resumed run keeps although the `named` ones differ.
+/// Prints each key for which a resumed run keeps its own value in `settings`, although the preset or file that the user
+/// has `named` sets another one.
 void print_kept_settings(const Settings& settings, const NamedSettings& named, const Frontend& frontend) {
   if (needs_auto_config(named.settings)) return;
   // These routinely differ from the preset, because --data or the sites determine them.
@@ -239,6 +246,7 @@ std::string default_folder(const TrainArguments& arguments, const NamedSettings&
   return fmt::format("runs/{}-{}", named.source.name, config_of(named.settings).run.seed);
 }
 
+/// Prints where the run was written or how to resume it, and warns if it collapsed or never exchanged models.
 void print_outcome(const PreparedRun& run, const Summary& summary, const Frontend& frontend) {
   if (!run.quiet) {
     if (summary.interrupted)
@@ -259,20 +267,24 @@ void print_outcome(const PreparedRun& run, const Summary& summary, const Fronten
   }
 }
 
-/// Sets data.size of a new automatic run to size_for_budget(), and says so. Sites and arrays in Python keep their size.
-/// Collective.
+/// Sets data.size so that the images suit the compute budget (see size_for_budget()), and prints the reason. Does so
+/// only if the networks, the iterations and the size are all automatic. Data at sites, in-memory arrays and synthetic
+/// data keep their size. Collective: rank 0 decides, and broadcasts the size.
 void choose_size(Settings& settings, const Frontend& frontend, Communicator& processes) {
   const RunConfig& config = config_of(settings);
   const ReadOptions reading = data_options(settings);
-  if (!is_open(settings, "generator") || !is_open(settings, "discriminator") || config.run.iterations.word.empty() ||
-      reading.size > 0 || !reading.data_dependent || config.data.path == kInMemory || is_synthetic(config.data.path))
-    return;
+  const bool is_automatic =
+      is_open(settings, "generator") && is_open(settings, "discriminator") && !config.run.iterations.word.empty();
+  if (!is_automatic || reading.size > 0) return;
+  const bool has_sites = !reading.data_dependent;
+  if (has_sites || config.data.path == kInMemory || is_synthetic(config.data.path)) return;
   std::optional<SizeChoice> choice;
   if (processes.rank() == 0) {
-    const ReadingReport silent({.on_read = [](const RawSource&) {}});  // The data are read again.
+    const ReadingReport silent(
+        {.on_read = [](const RawSource&) {}});  // Training reads the data again, and reports then.
     Settings headers = settings;
-    headers.set("data.hold_out=no");  // which would need the pixels
-    int64_t side = 0;
+    headers.set("data.hold_out=no");  // A held-out split would need the pixels, not only the headers.
+    int64_t side = 0;                 // the median shorter side if the images have mixed sizes, and else 0
     DataShape shape = data_shape(headers, frontend, &side);
     if (side > 0) shape.sample.height = shape.sample.width = side;
     choice = size_for_budget(settings, shape);
@@ -408,6 +420,7 @@ void record_failure(const std::string& folder, const std::string& reason) try {
 
 Summary train_into(const PreparedRun& run, const DataSource& data, Frontend& frontend) {
   frontend.progress = 0;  // A sweep trains several runs in one process.
+  // Once a stopped run has ended, -1 tells the watchdog of stop requests not to abort the process.
   const struct AtEnd {
     Frontend& frontend;
     ~AtEnd() {
@@ -428,8 +441,9 @@ Summary train_into(const PreparedRun& run, const DataSource& data, Frontend& fro
   if (is_root)
     for (const std::string& warning : auto_config_warnings(run.settings, shape))
       if (frontend.warned.insert(warning).second) frontend.print("warning: {}\n", warning);
-  if (prints && frontend.processes->name() == "mpi" && std::getenv("OMPI_COMM_WORLD_SIZE") &&
-      !std::getenv("OMPI_MCA_orte_enable_recovery"))
+  const bool lacks_mpi_recovery = frontend.processes->name() == "mpi" && std::getenv("OMPI_COMM_WORLD_SIZE") &&
+                                  !std::getenv("OMPI_MCA_orte_enable_recovery");
+  if (prints && lacks_mpi_recovery)
     frontend.print(
         "agon: mpirun will abort the run if a process dies; for fault tolerance, use mpirun --enable-recovery or "
         "agon launch\n");

@@ -67,17 +67,19 @@ struct PreparedRun {
   bool is_monitored = false;                              ///< One of `observers` keeps the status for `agon status`.
   std::shared_ptr<RunFolder> record = {};                 ///< Null until open_folder().
   std::optional<Settings> previous = {};  ///< The config.toml that prepare_run() has read, if the run resumes.
-  bool has_open_backbone_start = false;   ///< discriminator.backbone_start must follow a new budget's iterations.
+  /// Is true if discriminator.backbone_start must still be rescaled, once a new budget has been converted to
+  /// iterations.
+  bool has_open_backbone_start = false;
 
   /// Throws Error(kUsage) if the folder of a new run is inside its image folder.
   void check_folder() const;
-  /// Checks the run folder, and creates and locks it, which train_into() otherwise does once the models are built.
-  /// Rank 0 only.
+  /// Checks, creates and locks the run folder, so that a bad folder fails early. Optional: otherwise train_into() opens
+  /// the folder after building the models. Call it only on rank 0.
   void open_folder();
 };
 
-/// Determines the folder and the settings of a run, and whether it resumes. What is "auto" stays so. A run that
-/// `is_served` gets its data from sites. Collective.
+/// Determines the folder and the settings of a run, and whether it resumes. Settings that are "auto" stay unresolved.
+/// Pass `is_served` if the data are at sites, as in serve(). Collective: every rank must call it.
 PreparedRun prepare_run(const TrainArguments& arguments, const Frontend& frontend, bool is_served = false);
 
 /// Trains `run` on `data`, into its folder. Its settings must be complete; see is_complete(). Collective.
@@ -88,11 +90,12 @@ TrainResult train_and_report(const PreparedRun& run, const DataSource& data, Fro
 
 /// Runs trainer.fit(frontend.stop) on rank 0, and keeps the run's status in `folder` meanwhile.
 using MonitoredFit = Summary (*)(Trainer& trainer, const std::string& folder, Frontend& frontend);
-/// Makes train_into() use `fit`, and returns true. Call it in a static initializer. Without one, no status is kept.
+/// Registers the function through which train_into() runs training, so that `agon status` can show the run. Without
+/// one, no status is written. Returns true, so that it can initialize a static variable.
 bool register_monitored_fit(MonitoredFit fit);
 
-/// Writes `reason` to an unfinished run's failure file, so that reports show it and sweeps skip the run. Ignores
-/// errors.
+/// Writes `reason` to the failure.txt of an unfinished run, so that reports show the failure and sweeps skip the run.
+/// Ignores write errors.
 void record_failure(const std::string& folder, const std::string& reason);
 
 /// Returns the path of a run's failure.txt.

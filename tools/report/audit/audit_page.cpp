@@ -50,7 +50,8 @@ struct AuditFinding {
   const char* style = "";  ///< CSS class of the headline
 };
 
-/// Returns a sentence about the workers alone, or "" if there are none.
+/// Returns a sentence with the range of accuracies that workers reach with only their own images, or "" if that was not
+/// measured.
 std::string workers_sentence(const Audit& audit) {
   const std::vector<Utility::Worker>& alone = audit.utility->alone;
   if (alone.empty()) return "";
@@ -62,6 +63,7 @@ std::string workers_sentence(const Audit& audit) {
                      std::ssize(alone) < workers ? fmt::format(" ({} of {} tried)", alone.size(), workers) : "");
 }
 
+/// Summarizes how accurate a classifier is after training on the samples, compared with training on real images.
 AuditFinding utility_finding(const Audit& audit) {
   if (!audit.utility || !audit.utility->synthetic) return {"Utility: not measured", audit.utility_note};
   const Utility& utility = *audit.utility;
@@ -79,14 +81,16 @@ AuditFinding utility_finding(const Audit& audit) {
   else if (!audit.samples.annotations().soft_labels.empty())
     finding.text +=
         " The classifier is built like the teacher, and takes its soft labels; other learners may reach much less.";
-  const auto tested = std::ranges::count_if(audit.classes, [](const Audit::Class& c) { return c.test > 0; });
-  if (synthetic.overall.low <= utility.majority && synthetic.balanced.low <= 1 / static_cast<double>(tested)) {
+  // The samples are useless if neither the accuracy nor the balanced accuracy is significantly above guessing.
+  const auto tested_classes = std::ranges::count_if(audit.classes, [](const Audit::Class& c) { return c.test > 0; });
+  if (synthetic.overall.low <= utility.majority && synthetic.balanced.low <= 1 / static_cast<double>(tested_classes)) {
     finding.text += " The samples are not measurably better than guessing.";
     finding.style = "bad";
   }
   return finding;
 }
 
+/// Summarizes the samples' Frechet distance, precision and recall.
 AuditFinding quality_finding(const Scores& scores) {
   AuditFinding finding{
       fmt::format("Quality: Frechet distance {:.0f} ({})", scores.fd.value_or(0), scores.features),
@@ -104,15 +108,19 @@ AuditFinding quality_finding(const Scores& scores) {
 /// Returns the CSS class of a verdict.
 const char* verdict_style(Verdict verdict) { return std::array{"good", "c4", "bad"}[static_cast<int>(verdict)]; }
 
+/// Summarizes whether the samples copy training images.
 AuditFinding memorization_finding(const Audit& audit) {
   const Memorization& found = audit.memorization;
   const Verdict verdict = audit.memorization_verdict;
   if (!found.is_measured()) return {"Memorization: not measured", kNearCopiesNote, verdict_style(verdict)};
+  const auto headline = [&] {
+    if (verdict == Verdict::kFail) return "Memorization: the samples copy training images";
+    if (verdict == Verdict::kReview) return "Memorization: look at the closest samples";
+    return audit.data.incomplete.empty() ? "Memorization: no sign of copying"
+                                         : "Memorization: not measured for all training images";
+  };
   AuditFinding finding{
-      verdict == Verdict::kFail       ? "Memorization: the samples copy training images"
-      : verdict == Verdict::kReview   ? "Memorization: look at the closest samples"
-      : audit.data.incomplete.empty() ? "Memorization: no sign of copying"
-                                      : "Memorization: not measured for all training images",
+      headline(),
       fmt::format("{} of {} samples are unusually close to a training image; {} of new real images would be.",
                   percent(found.copies.value), format_count(std::ssize(found.matches)), percent(found.expected.value)),
       verdict_style(std::max(verdict, audit.data.incomplete.empty() ? Verdict::kPass : Verdict::kReview))};
@@ -126,25 +134,27 @@ AuditFinding memorization_finding(const Audit& audit) {
   return finding;
 }
 
-/// Returns the attacks with their names: those on the samples, their labels and the teacher, then those on at most
-/// `max` discriminators.
-std::vector<std::pair<std::string, MembershipAttack>> named_attacks(const Audit& audit, size_t max) {
+/// Returns the membership inference attacks, each with the name of its target. The targets are the samples, their
+/// labels, the teacher, and at most `max_discriminators` discriminators.
+std::vector<std::pair<std::string, MembershipAttack>> named_attacks(const Audit& audit, size_t max_discriminators) {
   std::vector<std::pair<std::string, MembershipAttack>> attacks{{"the samples", *audit.sample_attack}};
   if (audit.soft_label_attack) attacks.emplace_back("their soft labels or masks", *audit.soft_label_attack);
   if (audit.teacher_attack) attacks.emplace_back("the teacher", *audit.teacher_attack);
-  max += attacks.size();
-  for (const Audit::DiscriminatorAttack& one : audit.discriminator_attacks)
-    if (attacks.size() < max) attacks.emplace_back("the discriminator of " + one.name, one.attack);
+  const size_t max = max_discriminators + attacks.size();
+  for (const Audit::DiscriminatorAttack& target : audit.discriminator_attacks)
+    if (attacks.size() < max) attacks.emplace_back("the discriminator of " + target.name, target.attack);
   return attacks;
 }
 
+/// Summarizes whether an attacker can tell which images were in the training data.
 AuditFinding membership_finding(const Audit& audit) {
   if (!audit.sample_attack) return {"Membership inference: not measured", audit.membership_note};
   AuditFinding finding{"Membership inference: no attack beats guessing", "", "good"};
   bool inconclusive = false;
-  double flagged_auc = 0, blind_auc = 0;
-  std::vector<std::string> revealing;
-  for (const auto& [name, attack] : named_attacks(audit, 1)) {
+  double flagged_auc = 0;              // highest AUC of a successful attack
+  double blind_auc = 0;                // highest AUC that is reached without any model, if it beats guessing
+  std::vector<std::string> revealing;  // targets of the successful attacks
+  for (const auto& [name, attack] : named_attacks(audit, /*max_discriminators=*/1)) {
     const auto& [auc, tpr] = attack.roc;
     finding.text += fmt::format("From {}: AUC {:.2f} ({:.2f} to {:.2f}), TPR {} ({} to {}) at 1% FPR.\n", name,
                                 auc.value, auc.low, auc.high, percent(tpr.value), percent(tpr.low), percent(tpr.high));
@@ -184,32 +194,35 @@ std::vector<std::pair<std::string, Benefit>> measured_benefits(const Audit& audi
 }
 
 std::string site_title(const Audit& audit, const Benefit::Site& site) {
-  return site.worker >= 0                   ? audit.data.worker_name(site.worker)
-         : audit.data.workers.workers() > 1 ? "all together"
-                                            : "these images";
+  if (site.worker >= 0) return audit.data.worker_name(site.worker);
+  return audit.data.workers.workers() > 1 ? "all together" : "these images";
 }
 
+/// Summarizes whether the sites get a better model for `task` by adding the samples to their own images.
 AuditFinding benefit_finding(const Audit& audit, const std::string& task, const Benefit& benefit) {
-  // With several sites, the question is theirs, and not that of the pooled images.
-  const std::span sites = std::span(benefit.sites).subspan(benefit.sites.size() > 1);
+  // The first entry stands for all images pooled. Skip it if there are entries for individual sites.
+  const std::span sites = std::span(benefit.sites).subspan(benefit.sites.size() > 1 ? 1 : 0);
   const auto count = [&](std::string_view answer) {
     return std::ranges::count(sites, answer, [](const auto& site) { return std::string_view(site.pays()); });
   };
   const int64_t gains = count("yes"), losses = count("no");
+  const auto outcome = [&]() -> std::string {
+    if (sites.size() > 1) return fmt::format("{} of {} gain measurably, and {} lose", gains, sites.size(), losses);
+    if (gains > 0) return "the samples add to these images";
+    return losses > 0 ? "the samples make the model worse" : "no measurable gain";
+  };
+  const auto style = [&] {
+    if (losses > 0) return "bad";
+    return gains == std::ssize(sites) ? "good" : "";
+  };
   AuditFinding finding{
-      fmt::format("Joining, for {}: {}{}", task,
-                  sites.size() > 1 ? fmt::format("{} of {} gain measurably, and {} lose", gains, sites.size(), losses)
-                  : gains > 0      ? "the samples add to these images"
-                  : losses > 0     ? "the samples make the model worse"
-                                   : "no measurable gain",
+      fmt::format("Joining, for {}: {}{}", task, outcome(),
                   benefit.teacher_is_better() ? "; FedAvg is the better tool" : ""),
       fmt::format("Samples alone give {} on {} held-out patients, or images where patients are not known. They are "
                   "worth {} {} real images.",
                   percent(benefit.samples.mean().value), format_count(std::ssize(benefit.samples.sums)),
                   benefit.worth().relation, format_count(benefit.worth().images)),
-      losses > 0                   ? "bad"
-      : gains == std::ssize(sites) ? "good"
-                                   : ""};
+      style()};
   for (const Benefit::Site& site : sites)
     finding.text +=
         fmt::format("\n{}: {} alone, {} with samples ({:+.1f} to {:+.1f} points).", site_title(audit, site),
@@ -223,6 +236,8 @@ AuditFinding benefit_finding(const Audit& audit, const std::string& task, const 
   return finding;
 }
 
+/// Returns the findings in the order in which they are shown: quality, utility, the benefit of joining, memorization
+/// and membership inference.
 std::vector<AuditFinding> audit_findings(const Audit& audit) {
   std::vector findings{utility_finding(audit), memorization_finding(audit), membership_finding(audit)};
   for (const auto& [task, benefit] : measured_benefits(audit))
@@ -253,11 +268,14 @@ AuditFinding release_advice(Verdict verdict) {
       style};
 }
 
+/// Returns the box with the verdict, its reasons, and the limits of the audit.
 Html advice_section(const Audit& audit) {
   const AuditFinding advice = release_advice(audit.verdict);
   Html reasons, limits;
-  for (const Audit::Reason& reason : audit.reasons)
-    (reason.verdict == Verdict::kPass ? limits : reasons) += html("<li>{}\n", reason.text);
+  for (const Audit::Reason& reason : audit.reasons) {
+    Html& list = reason.verdict == Verdict::kPass ? limits : reasons;
+    list += html("<li>{}\n", reason.text);
+  }
   if (!reasons.empty()) reasons = html("<h3>Why</h3>\n<ul>\n{}</ul>\n", reasons);
   return html(
       "<section class=\"advice {}\"><h2>{}</h2>\n<p>{}</p>\n{}<h3>Limits</h3>\n<ul>\n{}"
@@ -274,6 +292,8 @@ Html findings_section(const Audit& audit) {
   return html("<div class=\"charts findings\">\n{}</div>\n<ul>\n{}</ul>\n", figures, notes);
 }
 
+/// Returns a table of the classifier's accuracy after training on the samples, on all real images, and on the images of
+/// each worker alone.
 Html accuracy_table(const Audit& audit) {
   const Utility& utility = *audit.utility;
   std::vector<Html> rows;
@@ -282,9 +302,9 @@ Html accuracy_table(const Audit& audit) {
                             proportion_bar(accuracy.overall, color), percent_cell(accuracy.balanced)));
   };
   int64_t samples = 0, real = 0;
-  for (const Audit::Class& one : audit.classes) {
-    samples += one.samples;
-    real += one.train;
+  for (const Audit::Class& entry : audit.classes) {
+    samples += entry.samples;
+    real += entry.train;
   }
   if (utility.synthetic) add("the samples", samples, *utility.synthetic, 0);
   add("the real images", real, utility.real, 1);
@@ -308,13 +328,14 @@ Html class_accuracy_table(const Audit& audit) {
   std::vector<size_t> order(audit.classes.size());
   std::iota(order.begin(), order.end(), 0);
   const bool sorted = order.size() > kVisibleRows;
+  // Sort by the change in accuracy, which is at most 1. Classes without test images get the key 2, and so come last.
   if (sorted)
     std::ranges::stable_sort(order, {}, [&](size_t c) { return real[c] ? synthetic[c]->value - real[c]->value : 2; });
   std::vector<Html> rows;
   for (const size_t c : order) {
-    const Audit::Class& one = audit.classes[c];
-    rows.push_back(html_row(one.name, format_count(one.train), format_count(one.samples), format_count(one.test),
-                            percent_cell(synthetic[c]), percent_cell(real[c]),
+    const Audit::Class& entry = audit.classes[c];
+    rows.push_back(html_row(entry.name, format_count(entry.train), format_count(entry.samples),
+                            format_count(entry.test), percent_cell(synthetic[c]), percent_cell(real[c]),
                             proportion_bar(synthetic[c], 0) + proportion_bar(real[c], 1)));
   }
   return html("<h3>Accuracy by class{}</h3>\n", sorted ? ", largest loss first" : "") +
@@ -326,11 +347,11 @@ Html class_accuracy_table(const Audit& audit) {
 /// Returns the class proportions of unlabeled samples beside the real ones.
 Html predicted_class_table(const Audit& audit) {
   int64_t real = 0;
-  for (const Audit::Class& one : audit.classes) real += one.train;
+  for (const Audit::Class& entry : audit.classes) real += entry.train;
   std::vector<Html> rows;
-  for (const Audit::Class& one : audit.classes)
-    rows.push_back(html_row(one.name, percent(Proportion::of(one.samples, audit.samples.count()).value),
-                            percent(Proportion::of(one.train, real).value)));
+  for (const Audit::Class& entry : audit.classes)
+    rows.push_back(html_row(entry.name, percent(Proportion::of(entry.samples, audit.samples.count()).value),
+                            percent(Proportion::of(entry.train, real).value)));
   return html(
              "<h3>Classes of the samples</h3>\n<p>The classifier trained on real images assigns the samples to these "
              "classes. A class with far too few samples is missing from the generator.</p>\n") +
@@ -346,6 +367,8 @@ Html utility_section(const Audit& audit) {
       accuracy_table(audit));
 }
 
+/// Returns the section "Should we join?". For each task, it has a table of each site's score with and without the
+/// samples, and one of the score for several numbers of real images.
 Html benefit_section(const Audit& audit) {
   Html tables;
   for (const auto& [task, benefit] : measured_benefits(audit)) {
@@ -408,17 +431,22 @@ Html image_pairs(const Audit& audit, const std::vector<int64_t>& samples) {
   return html("<div class=pairs>\n{}</div>\n", figures);
 }
 
-/// Returns the samples with the lowest ratios, at most one for each training image.
+/// Returns the indices of the samples that are most likely to be copies, which are those with the lowest Match::ratio.
+/// Includes at most one sample for each training image.
 std::vector<int64_t> closest_samples(const std::vector<Match>& matches) {
   std::vector<int64_t> order(matches.size()), closest;
   std::iota(order.begin(), order.end(), 0);
   std::ranges::stable_sort(order, {}, [&](int64_t i) { return matches[i].ratio; });
   std::set<int32_t> shown;
-  for (const int64_t i : order)
-    if (closest.size() < kClosestPairs && shown.insert(matches[i].index).second) closest.push_back(i);
+  for (const int64_t i : order) {
+    if (closest.size() >= kClosestPairs) break;
+    const bool is_new_image = shown.insert(matches[i].index).second;
+    if (is_new_image) closest.push_back(i);
+  }
   return closest;
 }
 
+/// Returns the section that explains the search for copies, and compares its results for samples and new real images.
 Html memorization_section(const Audit& audit) {
   const Memorization& found = audit.memorization;
   const Html method = html(
@@ -439,6 +467,7 @@ Html memorization_section(const Audit& audit) {
                                                         html_row("new real images", percent_cell(found.expected))});
 }
 
+/// Shows samples beside their nearest training images: first the closest pairs, and then evenly spaced samples.
 Html pairs_section(const Audit& audit) {
   const Memorization& found = audit.memorization;
   const size_t count = found.matches.size(), shown = std::min(count, kUnselectedPairs);
@@ -451,6 +480,7 @@ Html pairs_section(const Audit& audit) {
       image_pairs(audit, closest_samples(found.matches)), image_pairs(audit, unselected));
 }
 
+/// Returns the section on membership inference, with a row for each attack and one for random guessing.
 Html membership_section(const Audit& audit) {
   if (!audit.sample_attack) return {};
   std::vector rows{
@@ -481,6 +511,8 @@ It misses some of these, larger changes, copies of a part of an image, and new i
 shadow models, uses the generator's weights or sees the messages during training may do better, above all on unusual images.</p>
 )html";
 
+/// Returns the full HTML page, which shows real training images. `source` and `data` name the samples and the real
+/// data.
 std::string audit_page(const Audit& audit, const std::string& source, const std::string& data) {
   const Html top = html(
       "<style>{}</style>\n<p>{} samples, compared with {}</p>\n<p class=warning><b>Do not release this page.</b> It "
@@ -492,6 +524,7 @@ std::string audit_page(const Audit& audit, const std::string& source, const std:
                                              membership_section(audit) + html(kAuditLimits));
 }
 
+/// Returns an HTML page that is safe to share, because it has no images, paths, or names of classes or sites.
 std::string audit_page_without_images(Audit audit) {
   // These texts may quote names and paths.
   if (audit.utility && !audit.utility_note.empty())

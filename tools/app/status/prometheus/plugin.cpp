@@ -22,21 +22,21 @@ class StatusCollector final : public prometheus::Collectable {
 
   std::vector<MetricFamily> Collect() const override {
     const RunStatus status = status_();
-    std::vector<MetricFamily> all;
+    std::vector<MetricFamily> families;
     const auto add = [&](const std::string& name, const char* help, std::optional<double> value,
                          std::vector<prometheus::ClientMetric::Label> labels = {}) {
       if (!value) return;
-      auto family = std::ranges::find(all, name, &MetricFamily::name);
-      if (family == all.end())
-        family =
-            all.insert(family, {name, help, name.ends_with("_total") ? MetricType::Counter : MetricType::Gauge, {}});
+      auto family = std::ranges::find(families, name, &MetricFamily::name);
+      if (family == families.end())
+        family = families.insert(family,
+                                 {name, help, name.ends_with("_total") ? MetricType::Counter : MetricType::Gauge, {}});
       prometheus::ClientMetric& metric = family->metric.emplace_back();
       metric.label = std::move(labels);
       metric.counter.value = metric.gauge.value = *value;
     };
     for (const char* state : {"starting", "connecting", "waiting", "training"})
       add("agon_state", "1 for the current state of this process.", status.state == state, {{"state", state}});
-    if (only_state_) return all;
+    if (only_state_) return families;
     add("agon_info", "The role of this process, and the algorithm of its run.", 1,
         {{"role", status.role}, {"algorithm", status.algorithm}});
     add("agon_completed_iterations", "Iterations completed.", status.iteration);
@@ -52,7 +52,7 @@ class StatusCollector final : public prometheus::Collectable {
       add("agon_site_received_bytes_total", "Training messages to the site.", site.received_bytes,
           {{"site", site.name}});
     }
-    return all;
+    return families;
   }
 
  private:
@@ -60,6 +60,7 @@ class StatusCollector final : public prometheus::Collectable {
   const bool only_state_;
 };
 
+/// Serves /metrics and /healthz over HTTP for as long as it exists.
 class Endpoint {
  public:
   Endpoint(const std::string& address, const std::function<RunStatus()>& status)
