@@ -75,6 +75,9 @@ void blur(const ops::Blur& op, int64_t r, int64_t b) {
   }
 }
 
+/// Returns true if `value` becomes the running `maximum` of a window. As in PyTorch, a NaN does, and then stays.
+inline bool replaces_maximum(float value, float maximum) { return value > maximum || std::isnan(value); }
+
 /// Computes the Jacobian-vector product of max pooling for one image: y is the value of `tangent` at the first maximum
 /// of each window of x.
 void max_tangent(const ops::Pool& op, const float* x, const float* tangent, float* y) {
@@ -84,7 +87,7 @@ void max_tangent(const ops::Pool& op, const float* x, const float* tangent, floa
     bool first = true;
     window([&](int64_t in) {
       for (int64_t c = 0; c < channels; ++c) {
-        if (!first && x[in + c] <= largest[c]) continue;
+        if (!first && !replaces_maximum(x[in + c], largest[c])) continue;
         largest[c] = x[in + c];
         y[out + c] = tangent[in + c];
       }
@@ -107,8 +110,8 @@ void enqueue(Stream& stream, const ops::Pool& op) {
       if (op.kind == ops::Pool::Kind::kMax) {
         std::fill_n(to, channels, -std::numeric_limits<float>::infinity());
         window([&](int64_t in) {
-          const float* __restrict from = x + in;  // a NaN replaces the running maximum
-          for (int64_t c = 0; c < channels; ++c) to[c] = from[c] <= to[c] ? to[c] : from[c];
+          const float* __restrict from = x + in;
+          for (int64_t c = 0; c < channels; ++c) to[c] = replaces_maximum(from[c], to[c]) ? from[c] : to[c];
         });
       } else {
         std::fill_n(to, channels, 0.f);

@@ -61,7 +61,7 @@ struct Pool {
         const float value = op.x.at(r)[index(u, v)];
         if (!is_max_pool) {
           result += value;
-        } else if (!(value <= result)) {  // a NaN replaces the running maximum
+        } else if (value > result || value != value) {  // As in PyTorch, a NaN becomes the maximum, and then stays.
           result = value;
           argmax = index(u, v);
         }

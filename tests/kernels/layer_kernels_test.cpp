@@ -111,6 +111,18 @@ TEST(Blur, FiltersAndTransposes) {
     }
 }
 
+TEST(Pool, MaximumKeepsNanWhereverItIsInTheWindow) {
+  const std::shared_ptr<Device> device = test_device();
+  for (size_t position = 0; position < 4; ++position) {
+    std::vector<float> window{5, 3, 7, 1};
+    window[position] = NAN;
+    Buffer<float> x(device, 4), y(device, 1);
+    x.set(window);
+    device->run(ops::Pool{ops::Pool::Kind::kMax, 1, 1, 2, 2, 1, 1, 1, 2, 2, 0, {x.data(), 4}, {y.data(), 1}});
+    EXPECT_TRUE(std::isnan(y.host()[0])) << position;
+  }
+}
+
 TEST(Pool, TakesMaximumAndAverage) {
   for (const PoolRow& p : kPools)
     for (const auto kind : kPoolKinds) {
