@@ -8,6 +8,17 @@
 #include "kernels/error.h"
 
 namespace agon {
+namespace {
+
+/// Throws Error(kUsage) unless each of the `indices` [workers] names a worker. The texts are for the message.
+void check_worker_indices(const char* function, const char* meaning, const std::vector<int64_t>& indices) {
+  for (const int64_t worker : indices)
+    if (worker < 0 || worker >= std::ssize(indices))
+      fail(ErrorCode::kUsage, "Mixing::{}() expected {} from 0 to {}, got {}", function, meaning, indices.size() - 1,
+           worker);
+}
+
+}  // namespace
 
 Mixing::Mixing(ops::Mix::Rows rows)
     : rows_(std::make_shared<const ops::Mix::Rows>(std::move(rows))), mean_(std::make_shared<const ops::Mix::Rows>()) {}
@@ -32,9 +43,7 @@ Mixing Mixing::matrix(const std::vector<std::vector<double>>& rows) {
 }
 
 Mixing Mixing::permutation(const std::vector<int64_t>& source) {
-  for (const int64_t worker : source)
-    if (worker < 0 || worker >= std::ssize(source))
-      fail(ErrorCode::kUsage, "Mixing::permutation() expected sources from 0 to {}, got {}", source.size() - 1, worker);
+  check_worker_indices("permutation", "sources", source);
   return Mixing(*selection(source));
 }
 
@@ -70,6 +79,7 @@ Mixing Mixing::average(int64_t workers, const std::vector<double>& weights, cons
 }
 
 Mixing Mixing::gossip(const std::vector<int64_t>& target) {
+  check_worker_indices("gossip", "targets", target);
   ops::Mix::Rows rows{.begin = {0}};
   const auto workers = static_cast<int64_t>(target.size());
   for (int64_t i = 0; i < workers; ++i) {
@@ -87,6 +97,7 @@ Mixing Mixing::gossip(const std::vector<int64_t>& target) {
 
 // NOLINTNEXTLINE(bugprone-exception-escape): this is MD-GAN's SWAP(), not a swap of two objects
 Mixing Mixing::swap(const std::vector<int64_t>& target) {
+  check_worker_indices("swap", "targets", target);
   // Invert `target`: source[j] is the last worker that sends to j, or j itself if nobody does.
   std::vector<int64_t> source(target.size());
   std::iota(source.begin(), source.end(), 0);

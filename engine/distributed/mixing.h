@@ -29,10 +29,10 @@ class Mixing {
   static Mixing average(int64_t workers, const std::vector<double>& weights = {},
                         const std::vector<bool>& receives = {});
   /// Returns the matrix in which worker i sends its model to target[i], unless that is i, and every worker averages
-  /// its own model with those it receives (Hardy et al. 2018, section 2.1).
+  /// its own model with those it receives (Hardy et al. 2018, section 2.1). Throws like permutation().
   static Mixing gossip(const std::vector<int64_t>& target);
   /// Returns the matrix in which worker i sends its model to target[i], unless that is i. A worker that receives
-  /// several models keeps that of the last sender.
+  /// several models keeps that of the last sender. Throws like permutation().
   static Mixing swap(const std::vector<int64_t>& target);
 
   /// Returns the number of rows.

@@ -174,6 +174,8 @@ TEST(Parts, RejectInvalidCalls) {
     expect_refused({{says, call, says, ErrorCode::kUsage}});
   };
   refused("expected sources from 0 to 2", [] { Mixing::permutation({1, 2, 3}); });
+  refused("expected targets from 0 to 2, got 3", [] { Mixing::swap({1, 2, 3}); });
+  refused("expected targets from 0 to 1, got -1", [] { Mixing::gossip({1, -1}); });
   refused("size it with membership().owners()", [&] { world.mix(D, Mixing::average(N - 1)); });
   refused("workers, got 2", [&] { Mixing::average(N, {1, 2}); });
   refused("expected a worker_model()", [&] { world.mix(G, Mixing::average(N)); });
