@@ -7,8 +7,6 @@
 
 #include <nlohmann/json_fwd.hpp>
 
-#include "engine/text.h"
-
 namespace agon {
 
 /// Returns the number of insertions, deletions, substitutions and adjacent transpositions that turn `a` into `b`.

@@ -420,7 +420,7 @@ struct ModeCoverageGoal : Observer {
   int64_t most_modes = -1;
   void on_evaluate(int64_t, double, const Scores& scores) override {
     if (scores.modes.value_or(0) > most_modes) {
-      most_modes = *scores.modes;
+      most_modes = scores.modes.value_or(0);
       best = scores.text();
     }
     if (scores.modes.value_or(0) >= 7 && scores.high_quality.value_or(0) >= 0.2) reached = true;

@@ -70,8 +70,12 @@ void free_disk_space(const std::string& folder, const std::string& previous, int
   // Assume that the next checkpoint is as large as the previous one.
   std::error_code ignored;
   uintmax_t needed = 0;
-  for (const std::string& file : files)
-    if (checkpoint_stem(file) == checkpoint_stem(previous)) needed += fs::file_size(file, ignored);
+  for (const std::string& file : files) {
+    if (checkpoint_stem(file) != checkpoint_stem(previous)) continue;
+    std::error_code error;
+    const uintmax_t size = fs::file_size(file, error);
+    if (!error) needed += size;
+  }
   if (fs::space(folder, ignored).available >= needed) return;
   for (const std::string& file : files)
     if (checkpoint_stem(file) == checkpoint_stem(checkpoints.front())) fs::remove(file, ignored);
