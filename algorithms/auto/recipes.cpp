@@ -191,8 +191,11 @@ std::optional<size_t> set_discriminator(Settings& settings, const Problem& probl
            problem.image.text());
     layers = backbone_with_heads(problem, model);
     pixel_layers.front()["input"] = "input";
+    // The hinge loss keeps pushing a sample that already looks real. With labels, it pushes along class weights that
+    // few images have trained, until all classes share one texture (tools/experiments/reports/labels.md).
+    const char* const loss = problem.classes > 0 ? "non-saturating" : "hinge";
     for (const char* output : {"head2", "head3", "head4"})
-      terms.push_back({{"term", "hinge"}, {"output", output}, {"weight", 0.1}});
+      terms.push_back({{"term", loss}, {"output", output}, {"weight", 0.1}});
     settings.set("gan.terms=" + to_toml(terms));
     set_default(settings, "discriminator.backbone_start", 0.625);
   }
