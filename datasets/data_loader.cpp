@@ -95,7 +95,7 @@ DataLoader DataLoader::of_shards(World& world, std::shared_ptr<const Shards> sha
     fail(ErrorCode::kUsage, "expected a positive batch size and samples for each worker, got {} and [{}] ({})",
          batch_size, fmt::join(sizes, ", "), description);
   TrainingLoop& loop = world.loop();
-  loop.declare(fmt::format("a data loader with batches of {} ({})", batch_size, description));
+  loop.register_object(fmt::format("a data loader with batches of {} ({})", batch_size, description));
   const size_t number = loop.positions.size();
   return DataLoader(std::shared_ptr<Impl>(new Impl{.world = world,
                                                    .shards = std::move(shards),
@@ -235,7 +235,8 @@ void save_image(World& world, const Value& images, const std::string& path, int6
          "save_image() expected images with 1, 3 or 4 channels, a .png file and columns, got {}, \"{}\" and {}",
          shape_text(images), path, columns);
   const Value gathered = images.impl().tape->on_server ? images : world.gather(images);
-  tape_of("save_image()", {gathered}, &world.loop().tape(Place::kServer));  // Throws if the value is not usable here.
+  checked_tape("save_image()", {gathered},
+               &world.loop().tape(Place::kServer));  // Throws if the value is not usable here.
   if (!world.is_server() || !world.device().holds_data()) return;
   std::vector<uint8_t> pixels;
   for (const float value : to_host(world.device(), tensor_of(gathered))) {

@@ -63,8 +63,8 @@ const char* name(Severity severity) { return severity == Severity::kWarning ? "w
 
 const char* warning_text(Finding::Kind kind) { return traits_of(kind).text; }
 
-void add_findings(Findings& findings, const Findings& more) {
-  for (const Finding& finding : more)
+void add_findings(Findings& findings, const Findings& added) {
+  for (const Finding& finding : added)
     if (std::ranges::none_of(
             findings, [&](const Finding& known) { return known.kind == finding.kind && known.text == finding.text; }))
       findings.push_back(finding);

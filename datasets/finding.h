@@ -48,7 +48,7 @@ struct Finding {
 /// Lists the findings of a dataset, in the order in which they were made.
 using Findings = std::vector<Finding>;
 
-/// Appends each finding of `more` to `findings`, unless one with the same kind and text is already there.
-void add_findings(Findings& findings, const Findings& more);
+/// Appends each finding of `added` to `findings`, unless one with the same kind and text is already there.
+void add_findings(Findings& findings, const Findings& added);
 
 }  // namespace agon

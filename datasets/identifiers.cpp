@@ -98,7 +98,7 @@ void check_for_identifiers(RawSplit& split, const ReadOptions& options) {
     groups.resize(split.count);
     std::iota(groups.begin(), groups.end(), 0);
   }
-  if (groups.empty() || options.keeps_generated) return;
+  if (groups.empty() || options.reads_generated_samples) return;
   const int64_t patients = std::ranges::max(groups) + 1;
   const auto patients_by = [&](const std::vector<int32_t>& column) {
     PatientsByValue values;

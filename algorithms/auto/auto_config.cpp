@@ -137,7 +137,7 @@ double teacher_share(const Settings& settings, const DataShape& data) {
     return std::ranges::count_if(counts, [](int64_t count) { return count > 0; }) > 1;
   };
   const bool generates_classes = data.classes > 1 && gan.conditional != "no" && gan.condition_channels == 0;
-  if (!is_open(settings, "generator") || !is_large_image(data) || !generates_classes) return 0;
+  if (!is_automatic(settings, "generator") || !is_large_image(data) || !generates_classes) return 0;
   // The teacher is trained by FedAvg, which cannot learn to tell classes apart if each worker has only one.
   const bool a_worker_has_two_classes = data.workers.empty() ? config_of(settings).data.partition.kind != "one-class"
                                                              : std::ranges::any_of(data.workers, has_two_classes);
@@ -199,7 +199,7 @@ void choose_intervals(Settings& settings, const Problem& problem) {
 std::string auto_rules::select_recipe(const Settings& settings, const DataShape& data) {
   if (const std::string& named = config_of(settings).run.recipe; named != "auto") return named;
   if (!is_large_image(data)) return "small";
-  return is_open(settings, "generator") && inherited_r3gan_width(settings) > 0 ? "r3gan" : "images";
+  return is_automatic(settings, "generator") && inherited_r3gan_width(settings) > 0 ? "r3gan" : "images";
 }
 
 // Images of 28 x 28 pixels get 10 TFLOP, which take about three minutes on two CPU cores. The budget grows with the
@@ -255,7 +255,7 @@ double planned_epochs(const Settings& settings, const DataShape& data) {
 
 Settings auto_config(Settings settings, const DataShape& data, const Hardware& hardware) {
   if (!needs_auto_config(settings)) return settings;
-  if (!settings.is_set("algorithm.name") && is_open(settings, "discriminator") && prefers_cyclic(settings, data))
+  if (!settings.is_set("algorithm.name") && is_automatic(settings, "discriminator") && prefers_cyclic(settings, data))
     settings = detail::with_algorithm(settings, "cyclic");
   const RunConfig& config = config_of(settings);
   const bool chooses_teacher = config.teacher.steps.word == "auto";
@@ -270,7 +270,7 @@ Settings auto_config(Settings settings, const DataShape& data, const Hardware& h
                         .teacher_share = chooses_teacher ? teacher_share(settings, data) : 0};
   if (chooses_teacher) settings.set_integer("teacher.steps", 0);
   // If the user has chosen both networks, only the length of the run is left to choose.
-  if (!is_open(settings, "generator") && !is_open(settings, "discriminator")) {
+  if (!is_automatic(settings, "generator") && !is_automatic(settings, "discriminator")) {
     spend_budget(settings, problem);
     return settings;
   }

@@ -173,7 +173,7 @@ json conv_discriminator(const Problem& problem, const ConvNets& nets) {
     add({conv, "leaky_relu 0.2"});
   }
   layers.push_back("flatten");
-  if (problem.levels() == 0) add({"linear 128", "leaky_relu 0.2"});
+  if (problem.is_below_8_pixels()) add({"linear 128", "leaky_relu 0.2"});
   // A hidden linear layer needs fewer FLOPs than a third convolution, and is better (accuracy on MNIST at 5
   // TFLOP: 95.3% against 94.4%).
   add({"linear 64", "leaky_relu 0.2"});

@@ -41,6 +41,8 @@ struct Problem {
     while (std::max(at(levels).height, at(levels).width) >= 8) ++levels;
     return levels;
   }
+  /// Returns true if both sides of the image are below 8 pixels, so that the networks never halve it.
+  bool is_below_8_pixels() const { return levels() == 0; }
   /// Returns the size of the feature maps after `level` halvings, rounding up.
   Size2d at(int64_t level) const { return {((image.height - 1) >> level) + 1, ((image.width - 1) >> level) + 1}; }
 };

@@ -32,7 +32,7 @@ void set_both(Settings& settings, const std::string& key, const json& value) {
 
 /// Sets the layers of `network`, unless the user has chosen that network.
 void set_layers(Settings& settings, const std::string& network, const json& layers) {
-  if (is_open(settings, network)) settings.set(network + ".layers=" + to_toml(layers));
+  if (is_automatic(settings, network)) settings.set(network + ".layers=" + to_toml(layers));
 }
 
 /// Sets the default number of workers: one for every 500 images, at most `max_workers`, rounded to a multiple of the
@@ -182,11 +182,11 @@ std::string choose_backbone(const Settings& settings, const Problem& problem, bo
 /// start and with the full weight, they made the generator collapse.
 std::optional<size_t> set_discriminator(Settings& settings, const Problem& problem, json pixel_layers,
                                         bool backbone_by_default) {
-  if (!is_open(settings, "discriminator")) return std::nullopt;
+  if (!is_automatic(settings, "discriminator")) return std::nullopt;
   json layers = json::array();
   json terms = config_of(settings).gan.terms;
   if (const std::string model = choose_backbone(settings, problem, backbone_by_default); !model.empty()) {
-    if (problem.levels() == 0)
+    if (problem.is_below_8_pixels())
       fail(ErrorCode::kUsage, "discriminator.backbone needs images of at least 8 x 8 pixels, got {}; remove it",
            problem.image.text());
     layers = backbone_with_heads(problem, model);
@@ -293,7 +293,7 @@ void small_recipe(Settings& settings, const Problem& problem) {
   spend_budget(settings, problem);
   // Augmentation costs accuracy (Fashion-MNIST, 290 epochs: 73.7% with it, 80.0% without), but prevents memorization in
   // very long runs (1,450 epochs: 0.5% of the samples are copies with it, 10% without).
-  if (first_pixel_layer && !problem.is_float && problem.levels() > 0 &&
+  if (first_pixel_layer && !problem.is_float && !problem.is_below_8_pixels() &&
       planned_epochs(settings, problem.data) > kManyEpochs)
     add_augmentation(settings, *first_pixel_layer, /*translation=*/0.06);
 }

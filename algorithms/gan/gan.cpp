@@ -186,7 +186,7 @@ Samples Gan::real_with_features(const Model& D, const Samples& real) const {
 
 Value Gan::discriminator_loss(const Model& D, const Samples& real, const Samples& fake,
                               const LossOptions& options) const {
-  Tape& tape = tape_of("discriminator_loss()", {real.images, fake.images}, D.impl().tape.get());
+  Tape& tape = checked_tape("discriminator_loss()", {real.images, fake.images}, D.impl().tape.get());
   if (sizes_of(real.images) != sizes_of(fake.images))
     fail(ErrorCode::kUsage, "discriminator_loss() expected batches of equal size, got {} and {}",
          shape_text(real.images), shape_text(fake.images));

@@ -27,15 +27,15 @@ void set_site_workers(Settings& settings, const DataShape& data) {
 
 AutoRegistration::AutoRegistration(const AutoRules& rules) { registered_rules = rules; }
 
-bool is_open(const Settings& settings, const std::string& network) {
+bool is_automatic(const Settings& settings, const std::string& network) {
   const RunConfig::Model& model = config_of(settings).model(network);
   return model.net == "auto" && model.layers.empty();
 }
 
 bool needs_auto_config(const Settings& settings) {
   if (algorithm_of(settings).is_program) return false;
-  return config_of(settings).run.iterations.word == "auto" || is_open(settings, "generator") ||
-         is_open(settings, "discriminator");
+  return config_of(settings).run.iterations.word == "auto" || is_automatic(settings, "generator") ||
+         is_automatic(settings, "discriminator");
 }
 
 bool is_complete(const Settings& settings, const DataShape& data) {

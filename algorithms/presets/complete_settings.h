@@ -18,7 +18,7 @@ inline constexpr int64_t kRecipeVersion = 5;
 
 /// Returns whether `network`, "generator" or "discriminator", is still to be chosen: its `net` is "auto", and it has no
 /// `layers`.
-bool is_open(const Settings& settings, const std::string& network);
+bool is_automatic(const Settings& settings, const std::string& network);
 /// Returns whether `settings` leave a network or run.iterations to the rules.
 bool needs_auto_config(const Settings& settings);
 /// Returns whether complete_settings() would leave `settings` as they are. Applies no rule, so it is cheap.

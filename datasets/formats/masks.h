@@ -34,7 +34,9 @@ std::vector<uint8_t> resize_mask(std::span<const uint8_t> mask, int64_t width, i
 Annotations resize_masks(Annotations annotations, int64_t height, int64_t width, int64_t to_height, int64_t to_width,
                          std::optional<Resize> mode);
 
-/// Returns the name of the class of a `mask`: "background", or else that of its smallest structure.
+/// Returns a class name for a whole image, given its `mask`: "background" if none of the nonzero `mask_values` occurs
+/// in it. Otherwise returns "foreground" if there are only two `mask_values`, and else "foreground V", where V is the
+/// nonzero value that occurs on the fewest pixels.
 std::string foreground_class(std::span<const uint8_t> mask, const std::vector<uint8_t>& mask_values);
 /// Labels each image with the foreground_class() of its mask, if the source has masks and no labels. A generator that
 /// is conditioned on this class cannot drop a rare structure, and can be asked to draw it.

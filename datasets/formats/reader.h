@@ -49,7 +49,9 @@ struct ReadOptions {
   std::string attributes;                ///< "none", or [FILE:]COLUMN,... or names of arrays; empty: by the labels
   int64_t depth = 0;   ///< reads each file as one volume, with this many slices as channels; 0: each frame is an image
   int64_t crops = 16;  ///< patches of each image, with Resize::kRandomCrop
-  bool keeps_generated = false;      ///< generated images are read even if there are real ones beside them
+  /// The source is a generator's output, not training data. Generated images are then read even if real ones lie beside
+  /// them, and the checks for mistakes in training data are relaxed.
+  bool reads_generated_samples = false;
   bool flip = false;                 ///< each image also occurs mirrored
   std::string paired;                ///< "left" or "right": the half of each file that is the condition; "no"; or empty
   std::vector<int32_t> mask_ignore;  ///< values or mask_color()s of pixels that are not annotated

@@ -30,7 +30,8 @@ struct ImageHeader {
   int64_t height = 0;    ///< pixels, after EXIF orientation
   int64_t width = 0;     ///< pixels, after EXIF orientation
   int64_t channels = 0;  ///< 1: gray, 2: gray and alpha, 3: RGB, 4: RGB and alpha
-  bool deep = false;     ///< the samples are not plain 8-bit pixels (e.g. 16-bit), and come in Frame::values
+  /// True if the values are not plain 8-bit pixels, e.g. 16-bit or float. They then come in Frame::values.
+  bool is_high_depth = false;
   /// Says which part of the file is not decoded, or why the file has no frames. It is a fixed phrase without file
   /// names.
   std::string note;

@@ -138,8 +138,8 @@ bool is_only_class(const FileTree& tree, const DatasetRoot& root, const ReadOpti
   const auto is_class = [&](const std::string& path) {
     return parent_of(path) == above && classify_folder(base_name(path)) == FolderName::kOther;
   };
-  const bool has_further_classes = !options.data_dependent || !options.classes.empty() || options.keeps_generated ||
-                                   std::ranges::any_of(tree.empty_folders, is_class);
+  const bool has_further_classes = !options.data_dependent || !options.classes.empty() ||
+                                   options.reads_generated_samples || std::ranges::any_of(tree.empty_folders, is_class);
   return !root.folder.empty() && has_further_classes && is_class(root.folder.substr(0, root.folder.size() - 1));
 }
 

@@ -124,7 +124,7 @@ void set_band(const std::vector<T>& gray, int64_t band, int64_t bands, std::vect
 /// Inspects the image files of a dataset, chooses a common size, number of channels and window, and decodes the images
 /// on demand. The training and the test split share one ImageSet.
 ///
-/// A "deep" image has more than 8 bits per value. Its "window" is the range of values that is mapped to 0..255.
+/// A high-depth image has more than 8 bits per value. Its "window" is the range of values that is mapped to 0..255.
 class ImageSet {
  public:
   ImageSet(ImageFiles listing, const ReadOptions& options) : listing_(std::move(listing)), options_(options) {
@@ -158,7 +158,8 @@ class ImageSet {
     note_windows();
     survey_values();
     note_properties();
-    note_transparency();
+    note_alpha_weighting();
+    check_dropped_transparency();
     source.train.findings = findings_;
     source.train.pixel_info = info_;
     return source;
@@ -218,7 +219,7 @@ class ImageSet {
         frame.values = std::exchange(stack.values, {});
         frame.pixels = std::exchange(stack.pixels, {});
       }
-      const int64_t size = header.deep ? std::ssize(frame.values) : std::ssize(frame.pixels);
+      const int64_t size = header.is_high_depth ? std::ssize(frame.values) : std::ssize(frame.pixels);
       check(index < total_frames &&
             size == reduced(header.height, reduction) * reduced(header.width, reduction) * header.channels);
       const int64_t index_in_volume = index - first;
@@ -376,7 +377,8 @@ class ImageSet {
         std::vector<uint64_t> keys;
         decode_or_fail(file, [&](int64_t, Frame& frame) {
           const int64_t area = header.height * header.width;
-          if (header.deep) {  // More than 8 bits: hash the float values, transposed from [H, W, C] to [C, H, W].
+          if (header
+                  .is_high_depth) {  // More than 8 bits: hash the float values, transposed from [H, W, C] to [C, H, W].
             std::vector<float> planes(frame.values.size());
             for (int64_t i = 0; i < std::ssize(planes); ++i)
               planes[i] = frame.values[i % area * header.channels + i / area];
@@ -465,7 +467,7 @@ class ImageSet {
   double colored_fraction(const File& file, int& hue) {
     constexpr int kNoise = 6;  // levels by which JPEG makes the channels of a gray differ
     const ImageHeader& header = file.header;
-    if (header.channels < 3 || header.deep) return header.channels >= 3;
+    if (header.channels < 3 || header.is_high_depth) return header.channels >= 3;
     int reduction = 1;
     while (is_reducible(header) && reduction < 8 && reduction * kMaxCommonSide <= std::min(header.height, header.width))
       reduction *= 2;
@@ -641,7 +643,7 @@ class ImageSet {
       const int64_t step = (pixels / kWindowSamples) | 1;  // odd, and so at least 1
       std::vector<float> sample;
       decode_or_fail(file, [&](int64_t, Frame& frame) {
-        if (!file.header.deep) frame.values.assign(frame.pixels.begin(), frame.pixels.end());
+        if (!file.header.is_high_depth) frame.values.assign(frame.pixels.begin(), frame.pixels.end());
         for (int64_t i = 0; i < std::ssize(frame.values); i += step * channels)
           for (const float value : std::span(&frame.values[i], colors))
             if (std::isfinite(value) && !is_padding(frame, value)) sample.push_back(value);
@@ -674,12 +676,12 @@ class ImageSet {
     }
   }
 
-  /// Decodes all frames of more than 8 bits, of which there are `deep_frames`. Counts the windows that their files
-  /// declare, and samples the values of the training frames that declare none.
-  WindowEvidence gather_window_evidence(const RawSource& source, int64_t deep_frames) {
+  /// Decodes all frames of more than 8 bits, of which there are `high_depth_frames`. Counts the windows that their
+  /// files declare, and samples the values of the training frames that declare none.
+  WindowEvidence gather_window_evidence(const RawSource& source, int64_t high_depth_frames) {
     const bool will_hold_out = !source.test && options_.data_dependent && options_.holds_out();
     const std::vector<bool> held_out = will_hold_out ? held_out_mask(source.train) : std::vector<bool>();
-    const int64_t per_frame = std::max<int64_t>(16, kWindowSamples / deep_frames);
+    const int64_t per_frame = std::max<int64_t>(16, kWindowSamples / high_depth_frames);
     std::mutex guard;
     WindowEvidence evidence;
     const auto inspect = [&](const File& file, int64_t index, const Frame& frame) {
@@ -697,7 +699,8 @@ class ImageSet {
       if (!is_unseen) sample_frame_values(file, index, frame, per_frame, evidence.sample);
     };
     for_each_file("choosing the window of", [&](File& file) {
-      if (file.header.deep) decode_or_fail(file, [&](int64_t index, Frame& frame) { inspect(file, index, frame); });
+      if (file.header.is_high_depth)
+        decode_or_fail(file, [&](int64_t index, Frame& frame) { inspect(file, index, frame); });
     });
     return evidence;
   }
@@ -705,27 +708,27 @@ class ImageSet {
   /// Chooses the window (the range mapped to 0..255) for frames of more than 8 bits: --window if given, else
   /// percentiles of the training values. Test images, and images that will be held out, do not influence it.
   void choose_window(const RawSource& source) {
-    int64_t deep_frames = 0;
-    for (const File& file : files_) deep_frames += file.header.deep ? file.header.frames : 0;
+    int64_t high_depth_frames = 0;
+    for (const File& file : files_) high_depth_frames += file.header.is_high_depth ? file.header.frames : 0;
     if (options_.windows_each_file()) return window_each_file();
     if (const Window* fixed = options_.fixed_window()) {
       window_ = *fixed;
       findings_.push_back(
           {Finding::kPixels,
-           deep_frames > 0
+           high_depth_frames > 0
                ? fmt::format("Values of more than 8 bits were mapped to 0..255 by --window {}.", window_text(window_))
                : "--window has no effect, because no image has more than 8 bits."});
       return;
     }
-    if (deep_frames == 0) return;
+    if (high_depth_frames == 0) return;
 
-    WindowEvidence evidence = gather_window_evidence(source, deep_frames);
+    WindowEvidence evidence = gather_window_evidence(source, high_depth_frames);
     if (evidence.with_own > 0)
       findings_.push_back({Finding::kPixels,
                            fmt::format("{} of {} images of more than 8 bits were mapped to 0..255 by their file's own "
                                        "window; --window LOW:HIGH sets one for all.",
-                                       evidence.with_own, deep_frames)});
-    if (evidence.with_own == deep_frames) return;
+                                       evidence.with_own, high_depth_frames)});
+    if (evidence.with_own == high_depth_frames) return;
     if (evidence.sample.empty())
       fail(ErrorCode::kData,
            "only test images of {} have more than 8 bits and no window of their own; pass --window LOW:HIGH",
@@ -736,16 +739,17 @@ class ImageSet {
 
   /// Records the window, and findings if the images are not all mapped to pixels in the same way.
   void note_windows() {
-    const auto deep_files = std::ranges::count_if(files_, [](const File& file) { return file.header.deep; });
-    if (deep_files == 0 || options_.windows_each_file()) return;
-    if (deep_files < std::ssize(files_))
+    const auto high_depth_files =
+        std::ranges::count_if(files_, [](const File& file) { return file.header.is_high_depth; });
+    if (high_depth_files == 0 || options_.windows_each_file()) return;
+    if (high_depth_files < std::ssize(files_))
       findings_.push_back(
           {Finding::kDoubtfulPixels,
            fmt::format(
                "The bit depths differ: {} of the {} files have 8 bits and are not windowed, so their brightness "
                "may not match "
                "that of the others.",
-               std::ssize(files_) - deep_files, files_.size())});
+               std::ssize(files_) - high_depth_files, files_.size())});
     if (own_windows_.size() > 1)
       findings_.push_back(
           {Finding::kDoubtfulPixels,
@@ -801,7 +805,7 @@ class ImageSet {
     Window total_range{INFINITY, -INFINITY};
     int64_t examined = 0, misfits = 0, inverted = 0;
     for_each_file("examining the values in", [&](File& file) {
-      if (!file.header.deep || (&file - files_.data()) % step != 0) return;
+      if (!file.header.is_high_depth || (&file - files_.data()) % step != 0) return;
       const FileValues values = examine_file_values(file);
       if (values.count == 0) return;
       const bool is_mostly_above = 4 * values.above > 3 * values.count;
@@ -864,9 +868,8 @@ class ImageSet {
     if (std::ranges::any_of(files_, is_reshaped)) info_.resize = options_.resize.value_or(Resize::kCrop);
   }
 
-  /// Tells the user how the alpha channel is treated. If it is kept, notes that resizing weights the colors by it. If
-  /// it is dropped although some pixel is transparent, adds a warning, or only a note if the user chose the channels.
-  void note_transparency() {
+  /// Adds a note if the alpha channel is kept and images that have one are resized, which weights their colors by it.
+  void note_alpha_weighting() {
     const auto is_weighted = [&](const File& file) {
       return has_alpha(file.header) && (file.header.height != height_ || file.header.width != width_);
     };
@@ -874,19 +877,37 @@ class ImageSet {
         std::ranges::any_of(files_, is_weighted))
       findings_.push_back({Finding::kPixels,
                            "Resizing weighted the colors by alpha; if the fourth channel is other data, save arrays."});
+  }
+
+  /// Returns true if the last of the `channels` interleaved channels of `values`, alpha, is below 255 in any pixel.
+  template <class T>
+  static bool has_transparent_pixel(const std::vector<T>& values, size_t channels) {
+    for (size_t i = channels - 1; i < values.size(); i += channels)
+      if (values[i] < 255) return true;
+    return false;
+  }
+
+  /// Returns true if the alpha channel is dropped although some file has a transparent pixel.
+  bool drops_transparency() {
     std::atomic<bool> found = false;
     for_each_file("looking for transparency in", [&](File& file) {
-      const auto step = static_cast<size_t>(file.header.channels);
       if (found || channels_ == 4 || !has_alpha(file.header)) return;
-      const auto search = [&](const auto& values) {
-        for (size_t i = step - 1; i < values.size() && !found; i += step)
-          if (values[i] < 255) found = true;
-      };
-      decode_or_fail(file,
-                     [&](int64_t, Frame& frame) { file.header.deep ? search(frame.values) : search(frame.pixels); });
+      const auto channels = static_cast<size_t>(file.header.channels);
+      decode_or_fail(file, [&](int64_t, Frame& frame) {
+        if (found) return;
+        const bool is_transparent = file.header.is_high_depth ? has_transparent_pixel(frame.values, channels)
+                                                              : has_transparent_pixel(frame.pixels, channels);
+        if (is_transparent) found = true;
+      });
     });
-    if (!found) return;
-    const bool is_asked_for = options_.channels > 0 || options_.keeps_generated;
+    return found;
+  }
+
+  /// Warns if transparent pixels are composited on white, and throws a DoubtError if that would erase the images. Only
+  /// adds a note if the user chose the channels, or for generated samples.
+  void check_dropped_transparency() {
+    if (!drops_transparency()) return;
+    const bool is_asked_for = options_.channels > 0 || options_.reads_generated_samples;
     if (!is_asked_for) check_shapes_survive();
     findings_.push_back(
         {is_asked_for ? Finding::kPixels : Finding::kDoubtfulPixels,
@@ -903,7 +924,7 @@ class ImageSet {
     for (size_t i = 0; i < count; ++i) {
       const File& file = files_[i * files_.size() / count];
       const int64_t step = file.header.channels;
-      if (!has_alpha(file.header) || file.header.deep) continue;
+      if (!has_alpha(file.header) || file.header.is_high_depth) continue;
       // Sums over the pixels of alpha, of 1 - alpha, and of the distance from white weighted by alpha.
       double opacity = 0;
       double clearness = 0;
@@ -983,9 +1004,9 @@ class ImageSet {
     if (reduction > 1) return decode_or_fail(file, write_reduced, reduction);
     const int64_t crops = options_.crops_of(header.height, header.width);
     decode_or_fail(file, [&](int64_t index, Frame& frame) {
-      if (file.window && !header.deep) frame.values.assign(frame.pixels.begin(), frame.pixels.end());
+      if (file.window && !header.is_high_depth) frame.values.assign(frame.pixels.begin(), frame.pixels.end());
       Image image{header.height, header.width, header.channels,
-                  header.deep || file.window ? apply_window(file, frame) : std::move(frame.pixels)};
+                  header.is_high_depth || file.window ? apply_window(file, frame) : std::move(frame.pixels)};
       if (has_alpha(header) && channels_ != 4) flatten_alpha(image);
       for (int64_t i = index * crops; i < (index + 1) * crops; ++i)
         write_sample(image, header.has_bands, file.first + i, images + i * channels_ * height_ * width_);
@@ -1024,7 +1045,7 @@ class ImageSet {
   std::vector<File> files_;  // training files first
   std::once_flag checked_, hashed_;
   int64_t channels_ = 0, height_ = 0, width_ = 0, median_side_ = 0;
-  Window window_;  // of the deep frames that have none of their own; {0, 0} if there are none
+  Window window_;  // of the high-depth frames that have none of their own; {0, 0} if there are none
   std::map<std::string, int64_t> own_windows_;  // numbers of frames, by window_text()
   Findings findings_ = listing_.findings;
   PixelInfo info_ = listing_.pixel_info;

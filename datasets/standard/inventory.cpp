@@ -268,14 +268,15 @@ void drop_shared_text(std::vector<FileKind>& kinds) {
   }
 }
 
-/// Returns the pattern of `kind`, with a "|!" exclusion for each narrower kind in `all` whose files it would match too.
-std::string exact_pattern(const FileKind& kind, const std::vector<FileKind>& all) {
-  const auto matches = [](const FileKind& one, const FileKind& other) {
-    return PathPattern(one.pattern()).match(other.files[0]).has_value();
+/// Returns a file pattern that matches the files of `kind`, and excludes those of each narrower kind in `kinds`. For
+/// example, "*.png" would also match masks named "*_mask.png", so the result is "*.png|!*_mask.png".
+std::string exact_pattern(const FileKind& kind, const std::vector<FileKind>& kinds) {
+  const auto covers = [](const FileKind& wide, const FileKind& narrow) {
+    return PathPattern(wide.pattern()).match(narrow.files[0]).has_value();
   };
   std::string pattern = kind.pattern();
-  for (const FileKind& other : all)
-    if (&other != &kind && matches(kind, other) && !matches(other, kind)) pattern += "|!" + other.pattern();
+  for (const FileKind& other : kinds)
+    if (&other != &kind && covers(kind, other) && !covers(other, kind)) pattern += "|!" + other.pattern();
   return pattern;
 }
 

@@ -293,7 +293,7 @@ void check_flaws(const Index& index, const ReadOptions& options) {
 /// warning for pairs one above the other, which no option reads.
 void check_halves(Index& index, const ReadOptions& options) {
   const bool has_partners = index.has(&IndexRow::mask) || index.has(&IndexRow::condition);
-  if (!options.paired.empty() || options.keeps_generated || has_partners) return;
+  if (!options.paired.empty() || options.reads_generated_samples || has_partners) return;
   const Paths files = index.files();
   if (are_side_by_side(index.tree, files))
     fail(ErrorCode::kData,
@@ -338,7 +338,7 @@ Index make_index(FileTree tree, const ReadOptions& user_options, std::string_vie
          options.conditions.empty() ? "masks" : "conditions");
   Index index = list_files(std::move(tree), suffix);
   index.groups_are_given = !options.group_column.empty();
-  if (!options.keeps_generated) skip_generated(index);
+  if (!options.reads_generated_samples) skip_generated(index);
 
   const bool has_label_table = !options.labels.empty() && options.labels != "none";
   const bool names_table = (options.labels + options.attributes).find_first_of(".:") != std::string::npos;
@@ -361,11 +361,11 @@ Index make_index(FileTree tree, const ReadOptions& user_options, std::string_vie
   }
   if (needs_tables) require_import("reading " + index.tree.name + " with a table").read_label_tables(index, options);
 
-  if (options.keeps_generated)
+  if (options.reads_generated_samples)
     index.doubts.clear();  // What is left out of samples is reported by their audit.
   else if (options.images.empty() && index.doubts.empty())
     find_doubts(index, options, /*compares_images=*/suffix.empty());
-  if (!options.keeps_generated) note_unread_names(index, options);
+  if (!options.reads_generated_samples) note_unread_names(index, options);
   skip_other_files(index);
   return index;
 }

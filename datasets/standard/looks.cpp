@@ -36,7 +36,7 @@ Look look_of(const FileTree& tree, const std::string& path) try {
       for (int64_t c = 0; c < header.channels; ++c) value = 256 * value + data[p + c];
       transparent += header.channels % 2 == 0 && data[p + header.channels - 1] == 0;
       white += data[p] >= 224;
-      gray += header.deep || (data[p] >= 32 && data[p] < 224);
+      gray += header.is_high_depth || (data[p] >= 32 && data[p] < 224);
       if (value != previous) {
         ++changes;
         if (values.size() <= 256 && std::isfinite(value)) values.insert(value);
@@ -44,7 +44,8 @@ Look look_of(const FileTree& tree, const std::string& path) try {
       previous = value;
     }
   };
-  decode_frames(file.bytes, path, {}, [&](Frame& frame) { header.deep ? add(frame.values) : add(frame.pixels); });
+  decode_frames(file.bytes, path, {},
+                [&](Frame& frame) { header.is_high_depth ? add(frame.values) : add(frame.pixels); });
   if (transparent > 0 && values.size() > 2) return Look::kPlain;  // a sprite
   if (values.size() <= 8) return values.size() > 1 ? Look::kMask : Look::kBlank;
   const bool has_flat_regions = values.size() <= 256 && 10 * changes < pixels && changes > 8 * values.size();
@@ -77,7 +78,7 @@ Sketch sketch_of(const FileTree& tree, const std::string& path) try {
       }
   };
   decode_frames(file.bytes, path, {.reduction = reduction},
-                [&](Frame& frame) { header.deep ? add(frame.values) : add(frame.pixels); });
+                [&](Frame& frame) { header.is_high_depth ? add(frame.values) : add(frame.pixels); });
   const auto [low, high] = std::ranges::minmax(means);
   Sketch sketch{};
   for (size_t p = 0; p < sketch.size() && high > low; ++p)
@@ -139,7 +140,7 @@ bool has_two_halves(const FileTree& tree, const std::string& path, bool stacked)
   const int64_t W = stacked ? header.height : header.width;
   const int64_t C = header.channels;
   const bool has_shape_of_pair = W % 2 == 0 && W >= kMinWidth && 2 * W >= 3 * H;
-  if (header.deep || header.frames != 1 || !has_shape_of_pair || H * W > kMaxPixels) return false;
+  if (header.is_high_depth || header.frames != 1 || !has_shape_of_pair || H * W > kMaxPixels) return false;
   std::vector<uint8_t> pixels;
   decode_frames(file.bytes, path, {}, [&](Frame& frame) { pixels = std::move(frame.pixels); });
   if (std::ssize(pixels) != H * W * C) return false;

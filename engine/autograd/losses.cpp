@@ -31,7 +31,7 @@ std::vector<Value> run_kernel(const std::vector<Value>& inputs, const LossKernel
 /// which the backward rule multiplies by `scale`. The first backward pass may overwrite the saved gradients, so later
 /// backward passes run the kernel again.
 Value fused_loss(const std::vector<Value>& inputs, const LossKernel& kernel, double scale = 1) {
-  Tape& tape = tape_of("a loss", inputs);
+  Tape& tape = checked_tape("a loss", inputs);
   const Value loss = tape.empty(1, {});
   auto rule = [&tape, kernel, scale,
                saved = run_kernel(inputs, kernel, tensor_of(loss).block())](BackwardContext& c) mutable {
@@ -76,7 +76,7 @@ void check_are_logits(const char* loss, const Value& logits) {
 }
 
 const Value& checked_target(const char* loss, const Value& input, const Value& target) {
-  tape_of(loss, {input, target});
+  checked_tape(loss, {input, target});
   if (sizes_of(input) != sizes_of(target))
     fail(ErrorCode::kUsage, "{} expected a target of {}, like its input, got {}", loss, shape_text(input),
          shape_text(target));
@@ -97,7 +97,7 @@ ops::GanLoss gan_loss(const AdversarialLoss& loss, ops::GanRole role, const Samp
     fail(ErrorCode::kUsage,
          "an adversarial loss expected one channel, or 1 + classes features and labels, got {} and {}",
          shape_text(scored.images), scored.labels.defined() ? shape_text(scored.labels) : "no labels");
-  if (classes > 0) tape_of("an adversarial loss", {scored.images, scored.labels});
+  if (classes > 0) checked_tape("an adversarial loss", {scored.images, scored.labels});
   ops::GanLoss op{.kind = loss.kind,
                   .role = role,
                   .replicas = logits.replicas,

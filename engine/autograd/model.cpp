@@ -336,7 +336,7 @@ void check_inputs(const ModelImpl& model, const Network& network, const std::vec
   if (inputs.size() != network.inputs() + network.takes_labels())
     fail(ErrorCode::kUsage, "the {} expected {} input(s){}, got {} value(s)", model.name(), network.inputs(),
          network.takes_labels() ? " and labels" : "", inputs.size());
-  tape_of("the " + model.name(), inputs, model.tape.get());
+  checked_tape("the " + model.name(), inputs, model.tape.get());
   const int64_t batch = inputs[0].batch();
   for (size_t i = 0; i < network.inputs(); ++i) {
     const Shape found = inputs[i].shape();
@@ -407,7 +407,7 @@ Tensor as_vector(const ModelImpl& model, const StridedPtr<float>& arena) {
 
 /// Returns the memory of `x`. Throws Error(kUsage) unless it has one number for each weight of `model`.
 Tensor checked_vector(const char* call, const ModelImpl& model, const Value& x) {
-  tape_of(call, {x}, model.tape.get());
+  checked_tape(call, {x}, model.tape.get());
   if (const int64_t P = model.batched.network().parameters(); sizes_of(x) != Sizes{1, 1, 1, P})
     fail(ErrorCode::kUsage, "{} expected [1, {} features] for the {}, got {}", call, P, model.name(), shape_text(x));
   return tensor_of(x);

@@ -499,7 +499,7 @@ std::string shape_text(const Value& x) {
   return fmt::format("[{}, {}]", x.batch(), x.shape().text());
 }
 
-Tape& tape_of(std::string_view call, const std::vector<Value>& values, Tape* expected) {
+Tape& checked_tape(std::string_view call, const std::vector<Value>& values, Tape* expected) {
   if (values.empty()) fail(ErrorCode::kUsage, "{} expected at least one value, got none", call);
   Tape& tape = expected ? *expected : *values.front().impl().tape;
   for (const Value& value : values) {

@@ -257,9 +257,9 @@ bool pins_memory(const Value& x);
 Sizes sizes_of(const Value& x);
 /// Formats the dimensions of a value for messages: "[64, 28x28x1]".
 std::string shape_text(const Value& x);
-/// Returns the tape of `values`. Throws Error(kUsage), naming `call`, unless it is the same for all, and `expected` if
-/// given.
-Tape& tape_of(std::string_view call, const std::vector<Value>& values, Tape* expected = nullptr);
+/// Checks that all `values` are on the same tape, and returns that tape. If `expected` is not null, it must be that
+/// tape. Throws Error(kUsage) otherwise, with a message that names the operation `call`.
+Tape& checked_tape(std::string_view call, const std::vector<Value>& values, Tape* expected = nullptr);
 /// Reorders the elements of `x` from channels last to `format` if `to_format` is true, and back otherwise. Throws
 /// Error(kUsage) if `format` is empty although `x` holds images with several channels.
 Value convert_format(const Value& x, std::optional<MemoryFormat> format, bool to_format);

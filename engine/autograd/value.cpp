@@ -54,7 +54,7 @@ struct MatrixProduct {
 /// Computes the matrix product `p` of `a` and `b`, and returns it with the given `sizes`. The backward rule calls this
 /// function too, so the product can be differentiated any number of times.
 Value multiply(const Value& a, const Value& b, const MatrixProduct& p, const Sizes& sizes) {
-  Tape& tape = tape_of("matmul()", {a, b});
+  Tape& tape = checked_tape("matmul()", {a, b});
   const Value y = tape.empty(sizes);
   const auto queue = [&](auto op) {
     op.replicas = tape.math.replicas;
@@ -115,7 +115,7 @@ Value map_reduce(const Pointwise& f, const Value& a, const Value& b, const Sizes
   const bool is_unchanged = is_linear && f.alpha == 1 && !b.defined() && sizes == sizes_of(a);
   if (is_unchanged) return reinterpret(a, a.batch(), a.shape());
   const std::vector<Value> inputs = b.defined() ? std::vector{a, b} : std::vector{a};
-  Tape& tape = tape_of("a product", inputs);
+  Tape& tape = checked_tape("a product", inputs);
   const Value y = tape.empty(sizes);
   tape.note(f.alpha + static_cast<int>(f.function));
   tape.math.assign(tensor_of(y), static_cast<float>(f.alpha) * apply(f.function, first, f.derivative) *
@@ -298,7 +298,7 @@ std::vector<Value> Value::chunk(int64_t count) const {
 }
 
 Value cat(const std::vector<Value>& values, Dim dim) {
-  Tape& tape = tape_of("cat()", values);
+  Tape& tape = checked_tape("cat()", values);
   const size_t axis = axis_of(dim);
   std::vector<int64_t> starts{0};
   for (const Value& x : values) {
@@ -482,7 +482,7 @@ Value Value::one_hot() const {
 }
 
 Value add(const Value& a, const Value& b, double alpha) {
-  Tape& tape = tape_of("a sum", {a, b});
+  Tape& tape = checked_tape("a sum", {a, b});
   const Value y = tape.empty(broadcast_sizes(a, b));
   tape.note(alpha);
   tape.math.assign(tensor_of(y), tensor_of(a));
@@ -542,7 +542,7 @@ Value with_gradient_hook(const Value& x, std::function<Value(const Value&)> hook
   Tape* const tape = x.impl().tape.get();
   const auto rule = [tape, hook = std::move(hook)](BackwardContext& c) {
     const Value dx = hook(c.dy[0] * std::exchange(c.scale, 1));
-    tape_of("a gradient hook", {dx}, tape);
+    checked_tape("a gradient hook", {dx}, tape);
     if (sizes_of(dx) != sizes_of(c.dy[0]))
       fail(ErrorCode::kUsage, "expected {} from a gradient hook, got {}", shape_text(c.dy[0]), shape_text(dx));
     return std::vector{dx};

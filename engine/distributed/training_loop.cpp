@@ -356,7 +356,7 @@ void TrainingLoop::on_root(const std::function<void()>& work) const {
   throw Error(static_cast<ErrorCode>(exit_code), outcome.substr(1));
 }
 
-void TrainingLoop::declare(const std::string& description, const std::string& options) {
+void TrainingLoop::register_object(const std::string& description, const std::string& options) {
   if (program_code == ProgramCode::kMethod)
     fail(ErrorCode::kUsage, "{} was created during the run, so no checkpoint would hold it; make it a member",
          description);
@@ -389,9 +389,9 @@ Model TrainingLoop::add_model(std::shared_ptr<const Network> network, ModelOptio
       optim.kind, optim.learning_rate, optim.beta1, optim.beta2, optim.epsilon, optim.momentum, optim.weight_clip,
       optim.weight_decay, optim.decoupled_weight_decay, optim.schedule.kind, optim.schedule.iterations,
       optim.schedule.burn_in.iterations, options.init, options.shared_init, options.precision, options.trains);
-  declare(fmt::format("the {} on the {} ({} parameters, layers {:08x})", network->name(),
-                      place == Place::kServer ? "server" : "workers", network->parameters(), hash(layers)),
-          fmt::format(" with options {:08x}", hash(option_values)));
+  register_object(fmt::format("the {} on the {} ({} parameters, layers {:08x})", network->name(),
+                              place == Place::kServer ? "server" : "workers", network->parameters(), hash(layers)),
+                  fmt::format(" with options {:08x}", hash(option_values)));
 
   // Create the replicas, and register what checkpoints must hold besides their weights.
   options.seed = world.rng().seed();
@@ -583,11 +583,14 @@ void World::on(std::vector<int64_t> workers, const std::function<void()>& body, 
 
 Variable World::register_buffer(const std::string& name, const Value& initial) {
   const bool on_server = initial.impl().tape->on_server;
-  Tape& tape = tape_of("register_buffer()", {initial}, &loop().tape(on_server ? Place::kServer : Place::kWorkers));
-  loop().declare(
+  const Place place = on_server ? Place::kServer : Place::kWorkers;
+  Tape& tape = checked_tape("register_buffer()", {initial}, &loop().tape(place));
+  loop().register_object(
       fmt::format("the buffer \"{}\" of {} on the {}", name, shape_text(initial), on_server ? "server" : "workers"));
-  TensorBuffer& buffer = loop().buffers.emplace_back(device_, on_server ? 1 : membership_.workers_of_rank(),
-                                                     initial.batch(), initial.shape());
+  // The server has one copy of the buffer, and each worker of this rank has its own.
+  const auto copies = on_server ? 1 : membership_.workers_of_rank();
+  TensorBuffer& buffer = loop().buffers.emplace_back(device_, copies, initial.batch(), initial.shape());
+  // Include the buffer in checkpoints. The type of the argument selects the overload for the server or the workers.
   if (on_server)
     state_->add(name, buffer);
   else
@@ -608,7 +611,7 @@ Value Variable::get() const {
 }
 
 void Variable::set(const Value& value) const {
-  tape_of("a buffer", {value}, tape_.get()).check_can_compute();
+  checked_tape("a buffer", {value}, tape_.get()).check_can_compute();
   tape_->check_may_change("setting a buffer");
   if (value.batch() != rows_->batch || value.shape() != rows_->shape)
     fail(ErrorCode::kUsage, "expected [{}, {}] for a buffer, got {}", rows_->batch, rows_->shape.text(),
@@ -624,7 +627,8 @@ Metric World::add_metric(const std::string& name, Place place) {
     fail(ErrorCode::kUsage,
          "expected a metric's name of 1 to 100 bytes, and none of [{}], which logs use; got \"{:.100}\"",
          fmt::join(log_fields, ", "), name);
-  loop().declare(fmt::format("the metric \"{}\" on the {}", name, place == Place::kServer ? "server" : "workers"));
+  loop().register_object(
+      fmt::format("the metric \"{}\" on the {}", name, place == Place::kServer ? "server" : "workers"));
   if (place == Place::kWorkers) loop().note_outgoing(fmt::format("the metric \"{}\", to everybody", name));
   return {loop().tape(place).shared_from_this(), state_->add_metric(name, place)};
 }
@@ -635,7 +639,7 @@ std::map<std::string, double> World::take_metrics() {
 }
 
 Value Metric::add(const Value& value) const {
-  tape_of("a metric", {value}, tape_.get()).check_can_compute();
+  checked_tape("a metric", {value}, tape_.get()).check_can_compute();
   tape_->check_may_change("adding to a metric");
   if (tensor_of(value).size_per_replica() != 1)
     fail(ErrorCode::kUsage, "the metric \"{}\" expected one element, got {}; take its mean()", sums_->name,

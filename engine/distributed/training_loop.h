@@ -41,7 +41,7 @@ struct TrainingLoop {
   void on_root(const std::function<void()>& work) const;
   /// Appends the `description` of a new model, data loader or buffer to `fingerprint`, and checks that all ranks create
   /// the same object with the same `options`.
-  void declare(const std::string& description, const std::string& options = "");
+  void register_object(const std::string& description, const std::string& options = "");
   /// Creates and registers a model.
   Model add_model(std::shared_ptr<const Network> network, ModelOptions options, Place place);
   /// Returns a Model for replicas that are registered already.
@@ -73,7 +73,7 @@ struct TrainingLoop {
   std::deque<int64_t> positions;    ///< the position of each data loader, in batches
   /// Holds a checkpoint's positions until the next iteration, so that batches before it are the same after a resume.
   std::map<size_t, int64_t> restored_positions;
-  std::string fingerprint;  ///< one line for each declare()
+  std::string fingerprint;  ///< one line for each register_object()
   /// Holds a folder of checkpoints, which rank 0 has locked, and the path of the last checkpoint read or written.
   struct Checkpoints {
     Folder folder;

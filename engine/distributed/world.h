@@ -214,9 +214,10 @@ class World {
   /// Replaces the workers' models with their mean, as FedAvg does.
   ///   weights [N], relative; empty for equal ones. A worker with the weight 0 sends nothing, but gets the mean.
   void average(const Model& model, const std::vector<double>& weights = {});
-  /// Performs a round of FedAvg with a `matrix` from Mixing::average(), and stores the result in the model `server`,
-  /// even if no worker receives it. In a run with untrusted sites, the server leaves out invalid models. If all are
-  /// invalid, the result is `server` itself, which must therefore hold the previous average.
+  /// Performs a round of FedAvg: averages the workers' `model` as `matrix`, from Mixing::average(), specifies. Also
+  /// stores the average in the model `server`, even if `matrix` sends it to no worker.
+  /// In a run with untrusted sites, invalid models are left out of the average. If all models are invalid, the weights
+  /// of `server` are used as the average, so `server` must hold the previous round's average.
   void average(const Model& model, const Mixing& matrix, const Model& server, const AverageOptions& options = {});
   /// Replaces the workers' gradients from Model::backward() with their mean, as DistributedDataParallel does.
   void all_reduce(const Model& model);

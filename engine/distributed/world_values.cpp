@@ -19,8 +19,8 @@ Batch batch_of(const Samples& samples) { return {tensor_of(samples.images), labe
 
 /// Throws Error(kUsage) unless `x` has images on the server, perhaps their labels, and nothing else.
 void check_sendable(const char* call, const Samples& x, Tape& server) {
-  tape_of(call, {x.images}, &server);
-  if (x.labels.defined()) tape_of(call, {x.labels}, &server);
+  checked_tape(call, {x.images}, &server);
+  if (x.labels.defined()) checked_tape(call, {x.labels}, &server);
   if (x.labels.defined() && x.labels.batch() != x.images.batch())
     fail(ErrorCode::kUsage, "{} expected a label for each of {}, got {}", call, shape_text(x.images),
          shape_text(x.labels));
@@ -77,7 +77,7 @@ Value World::scatter(const Value& x) {
 }
 
 Value World::broadcast(const Value& x) {
-  tape_of("broadcast()", {x}, &loop().tape(Place::kServer));
+  checked_tape("broadcast()", {x}, &loop().tape(Place::kServer));
   if (x.classes() > 0) return broadcast(x.one_hot()).argmax();
   return scatter(Samples{x}, {.batches = 1}).front().images;
 }
@@ -152,7 +152,7 @@ Value World::reduce(Value feedback, int64_t shift, double scale, const ScatterOp
 }
 
 Value World::gather(const Value& x, std::vector<bool>* accepted) {
-  tape_of("gather()", {x}, &loop().tape(Place::kWorkers));
+  checked_tape("gather()", {x}, &loop().tape(Place::kWorkers));
   if (x.classes() > 0) {  // Labels travel as one-hot vectors.
     const Value one_hot = x.one_hot();
     one_hot.impl().origin = x.impl().origin;
@@ -182,7 +182,7 @@ Samples World::send(int64_t worker, const Samples& x) {
 }
 
 Value World::recv(int64_t worker, const Value& x) {
-  tape_of("recv()", {x}, &loop().tape(Place::kWorkers));
+  checked_tape("recv()", {x}, &loop().tape(Place::kWorkers));
   loop().check_agreement(fmt::format("recv() of {} from worker {}", shape_text(x), worker));
   loop().note_outgoing(x, "the server");
   Tensor from;

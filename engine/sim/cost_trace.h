@@ -97,7 +97,8 @@ class CostTrace {
   void restore(const UntrustedJson& state);
 
  private:
-  /// Applies pending entries to the totals and the clock. A compute event may still grow until then.
+  /// Adds the entries recorded since the last flush to the traffic totals, and advances the clock by them. This is
+  /// deferred because record_compute() may add further work to a pending entry.
   void flush();
 
   std::vector<Entry> entries_;

@@ -19,15 +19,21 @@ void unpack(const uint8_t* from, float* __restrict to, int64_t pixels, int64_t a
 
 /// Converts sample number `sample` of the dataset from [C, H, W] to floats `to` [H, W, C].
 void load_sample(const ops::LoadBatch& op, int64_t sample, float* to) {
-  const int64_t pixels = op.height * op.width, size = op.channels * pixels;
-  if (op.points) {
+  const int64_t pixels = op.height * op.width;
+  const int64_t size = op.channels * pixels;
+  if (op.points) {  // The dataset holds floats, such as 2D points, instead of 8-bit images. They are not scaled.
     const float* from = op.points + sample * size;
-    if (op.channels == 1) return static_cast<void>(std::copy_n(from, size, to));
+    if (op.channels == 1) {
+      std::copy_n(from, size, to);
+      return;
+    }
     for (int64_t p = 0; p < pixels; ++p)
       for (int64_t c = 0; c < op.channels; ++c) to[p * op.channels + c] = from[c * pixels + p];
   } else {
     const uint8_t* from = op.images + sample * size;
-    const auto convert = op.channels == 1 ? unpack<1> : op.channels == 3 ? unpack<3> : unpack<0>;
+    auto* convert = &unpack<0>;  // for any number of channels
+    if (op.channels == 1) convert = &unpack<1>;
+    if (op.channels == 3) convert = &unpack<3>;
     convert(from, to, pixels, op.channels, op.scale, op.shift);
   }
 }

@@ -66,26 +66,31 @@ __global__ void __launch_bounds__(kThreads)
   }
 }
 
-/// Computes Krum's scores[e], the sum of squared distances to the nearest neighbors; one thread per input.
+/// Computes Krum's scores[input], the sum of squared distances to the nearest neighbors; one thread per input.
 struct Score {
   DeviceMixing m;
   const float* distances;
   int64_t tolerate;
   float* scores;
 
-  __device__ void operator()(int64_t, uint32_t e) const {
-    const int64_t row = row_of(m, e), first = m.begin[row], last = m.begin[row + 1], others = last - first - 1;
-    // Of n inputs, Krum counts the n - tolerate - 2 nearest neighbors, but at least one.
-    const int64_t wanted = others - tolerate - 1 < 1 ? 1 : others - tolerate - 1;
-    const int64_t neighbors = wanted < others ? wanted : others;
-    const float* distance_to = distances + e * m.terms;
+  __device__ void operator()(int64_t, uint32_t input) const {
+    // The inputs [first, last) are those of the same row of the mixing matrix.
+    const int64_t row = row_of(m, input);
+    const int64_t first = m.begin[row];
+    const int64_t last = m.begin[row + 1];
+    const int64_t n = last - first;
+    // Of n inputs, Krum counts the n - tolerate - 2 nearest neighbors, but at least one, and at most all n - 1 others.
+    const int64_t wanted = n - tolerate - 2 < 1 ? 1 : n - tolerate - 2;
+    const int64_t neighbors = wanted < n - 1 ? wanted : n - 1;
+    const float* distance_to = distances + input * m.terms;
     CompensatedSum score;
-    for (int64_t f = first; f < last; ++f) {
-      int64_t rank = 0;
-      for (int64_t g = first; g < last; ++g) rank += g != e && before(distance_to[g], g, distance_to[f], f) ? 1 : 0;
-      if (f != e && rank < neighbors) score += distance_to[f];
+    for (int64_t candidate = first; candidate < last; ++candidate) {
+      int64_t nearer = 0;  // number of other inputs that are nearer than the candidate
+      for (int64_t other = first; other < last; ++other)
+        nearer += other != input && before(distance_to[other], other, distance_to[candidate], candidate) ? 1 : 0;
+      if (candidate != input && nearer < neighbors) score += distance_to[candidate];
     }
-    scores[e] = score.value();
+    scores[input] = score.value();
   }
 };
 

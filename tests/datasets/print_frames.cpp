@@ -35,7 +35,7 @@ int main(int count, char** arguments) {
       const agon::ImageHeader header = agon::read_image_header(file.bytes(), path, options);
       print({{"path", path},
              {"shape", {header.frames, header.height, header.width, header.channels}},
-             {"deep", header.deep},
+             {"deep", header.is_high_depth},
              {"note", header.note}});
       agon::decode_frames(file.bytes(), path, options, print_frame);
     } catch (const agon::Error& error) {

@@ -21,7 +21,8 @@ extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
     const auto samples = static_cast<size_t>(header.height * header.width * header.channels);
     int64_t frames = 0;
     agon::decode_frames(bytes, "fuzzed", options, [&](agon::Frame& frame) {
-      if (frame.values.size() != (header.deep ? samples : 0) || frame.pixels.size() != (header.deep ? 0 : samples))
+      if (frame.values.size() != (header.is_high_depth ? samples : 0) ||
+          frame.pixels.size() != (header.is_high_depth ? 0 : samples))
         std::abort();
       ++frames;
     });

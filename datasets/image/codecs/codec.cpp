@@ -72,7 +72,7 @@ bool DecodeJob::start(ImageHeader stored, int64_t max_pixels_per_byte, int orien
 }
 
 void DecodeJob::emit(Frame frame) const {
-  if (!header_.deep) frame.range = {0, 255};
+  if (!header_.is_high_depth) frame.range = {0, 255};
   if (frame.window) {
     const bool is_valid =
         frame.window->low < frame.window->high && std::isfinite(frame.window->high - frame.window->low);

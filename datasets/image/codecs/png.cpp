@@ -85,7 +85,7 @@ class PngReader {
     header->height = png_get_image_height(png_, info_);
     header->width = png_get_image_width(png_, info_);
     header->channels = png_get_channels(png_, info_);
-    header->deep = png_get_bit_depth(png_, info_) == 16;
+    header->is_high_depth = png_get_bit_depth(png_, info_) == 16;
     return true;
   }
 
@@ -136,7 +136,7 @@ void decode_png(DecodeJob& job) {
 
   std::vector<uint8_t> samples;
   if (!reader.read_rows(&samples)) job.corrupt(reader.message());
-  if (!header.deep) return job.emit({.pixels = std::move(samples)});
+  if (!header.is_high_depth) return job.emit({.pixels = std::move(samples)});
   const SampleType type{.bits = 16};
   Frame frame{.values = std::vector<float>(samples.size() / 2), .range = type.range()};
   for_each_sample(samples.data(), type, std::ssize(frame.values),

@@ -56,14 +56,19 @@ void add_array_file(std::vector<NamedArray>& arrays, const fs::path& path) {
 /// labels.npy and masks.npy, and x_train.npy brings in y_train.npy, x_test.npy and y_test.npy.
 void add_sibling_files(std::vector<NamedArray>& arrays, const fs::path& path, const ReadOptions& options) {
   const ArrayName main_name(path.stem());
+  // Labels are named "y" beside "x", and "labels" beside "images". Other arrays have no labels to bring in.
   std::string label_word = main_name.word;
   if (names_images(main_name)) label_word = main_name.word == "x" ? "y" : "labels";
   const auto belongs = [&](const ArrayName& name) {
+    // Apart from the split and the role, the names must be equal: "cats_x" does not go with "dogs_y".
     if (name.rest != main_name.rest) return false;
-    const bool is_target = name.word == label_word || (name.role == ArrayName::kMasks && names_images(main_name));
-    if (name.split == main_name.split) return is_target && name.word != main_name.word;
-    return main_name.split == ArrayName::kTrain && name.split != ArrayName::kNone &&
-           (name.word == main_name.word || is_target);
+    const bool has_same_role = name.word == main_name.word;
+    const bool is_masks_of_images = name.role == ArrayName::kMasks && names_images(main_name);
+    const bool is_annotation = name.word == label_word || is_masks_of_images;
+    if (name.split == main_name.split) return is_annotation && !has_same_role;
+    // A training file also brings in the test and validation splits, with their annotations.
+    const bool is_held_out_split = main_name.split == ArrayName::kTrain && name.split != ArrayName::kNone;
+    return is_held_out_split && (has_same_role || is_annotation);
   };
   for (const fs::path& file : array_files(path.parent_path(), belongs))
     if (file.extension() == path.extension()) {
@@ -224,7 +229,7 @@ std::vector<NamedArray> list_array_files(const fs::path& path, ReadOptions& opti
   if (fs::is_directory(path)) {
     const std::vector<fs::path> all = array_files(path, [](const ArrayName&) { return true; });
     std::vector<std::string> files(all.begin(), all.end());
-    if (!options.keeps_generated && !std::ranges::all_of(array_files(path, names_images), is_generated))
+    if (!options.reads_generated_samples && !std::ranges::all_of(array_files(path, names_images), is_generated))
       erase_generated(files);
     for (const std::string& file : files) add_array_file(arrays, file);
   } else {

@@ -45,7 +45,10 @@ class SampleReader {
   /// Copies a sample of uint8 values.
   void copy(int64_t sample, uint8_t* to) const {
     const std::byte* from = elements_.at(sample * stride_);
-    if (is_contiguous_) return void(std::memcpy(to, from, offsets_.size()));
+    if (is_contiguous_) {
+      std::memcpy(to, from, offsets_.size());
+      return;
+    }
     for (const int64_t offset : offsets_) *to++ = std::to_integer<uint8_t>(from[offset]);
   }
 

@@ -46,7 +46,7 @@ Frame read_pnm_frame(std::string_view rest, const ImageHeader& header, PnmEncodi
       value =
           static_cast<int64_t>(integer_at(rest, i * sample_bytes, static_cast<int>(sample_bytes), std::endian::big));
     if (value > max) job.corrupt("a sample exceeds the maximum value");
-    if (header.deep)
+    if (header.is_high_depth)
       frame.values.push_back(static_cast<float>(value));
     else  // in a bitmap, 1 is black
       frame.pixels.push_back(static_cast<uint8_t>(
@@ -69,11 +69,11 @@ void decode_pnm(DecodeJob& job) {
   if (max < 1 || max > 65535) job.corrupt("the maximum value is not in [1, 65535]");
   if (rest.empty() || kPnmSpace.find(rest[0]) == rest.npos) job.corrupt("no whitespace after the header");
   rest.remove_prefix(1);
-  header.deep = max > 255;
+  header.is_high_depth = max > 255;
   const bool wants_frames = job.start(header, /*max_pixels_per_byte=*/8);
 
   const int64_t count = header.height * header.width * header.channels;
-  const int64_t sample_bytes = header.deep ? 2 : 1;
+  const int64_t sample_bytes = header.is_high_depth ? 2 : 1;
   const int64_t row_bytes = bitmap ? (header.width + 7) / 8 : header.width * header.channels * sample_bytes;
   const int64_t bytes = plain ? count : header.height * row_bytes;
   if (std::ssize(rest) < bytes) job.corrupt("unexpected end of file");

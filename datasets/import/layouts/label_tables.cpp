@@ -204,30 +204,28 @@ Rows match_table(Table& table, const TableRequest& request, const ReadOptions& o
   return rows;
 }
 
-/// Fills the empty fields of `known`, the row of the image `file`, from its row `more` in another table. If the two
-/// disagree about the label or the split, replaces `known` with a doubt that says so.
-void merge_row(IndexRow& known, IndexRow more, const std::string& file) {
+/// Merges two tables' rows for the image `file`: fills the empty fields of `row` from `other_row`. If the rows disagree
+/// about the label or the split, clears `row` and stores a message for the user in IndexRow::doubt.
+void merge_row(IndexRow& row, IndexRow other_row, const std::string& file) {
   // A list such as trainval.txt holds two splits, so the other table's split is the more precise one.
-  if (more.split == "trainval")
-    more.split = known.split;
-  else if (known.split == "trainval")
-    known.split = more.split;
-  const auto differ = [&](const std::string& one, const std::string& other) {
-    return !one.empty() && !other.empty() && one != other;
-  };
-  const bool is_on_both_sides =
-      !known.split.empty() && !more.split.empty() && is_held_out(known.split) != is_held_out(more.split);
-  if (differ(known.label, more.label) || is_on_both_sides) {
-    known = {.doubt =
-                 fmt::format("two tables disagree about the {} of {}", is_on_both_sides ? "split" : "label", file)};
+  if (other_row.split == "trainval")
+    other_row.split = row.split;
+  else if (row.split == "trainval")
+    row.split = other_row.split;
+  const auto differ = [&](const std::string& a, const std::string& b) { return !a.empty() && !b.empty() && a != b; };
+  // One table trains on the image, and the other holds it out.
+  const bool splits_conflict =
+      !row.split.empty() && !other_row.split.empty() && is_held_out(row.split) != is_held_out(other_row.split);
+  if (differ(row.label, other_row.label) || splits_conflict) {
+    row = {.doubt = fmt::format("two tables disagree about the {} of {}", splits_conflict ? "split" : "label", file)};
     return;
   }
-  for (const auto value : {&IndexRow::label, &IndexRow::group, &IndexRow::guessed_group, &IndexRow::site,
+  for (const auto field : {&IndexRow::label, &IndexRow::group, &IndexRow::guessed_group, &IndexRow::site,
                            &IndexRow::split, &IndexRow::doubt})
-    if ((known.*value).empty()) known.*value = std::move(more.*value);
-  if (known.attributes) return;
-  known.attributes = std::move(more.attributes);
-  known.attribute_cells = std::move(more.attribute_cells);
+    if ((row.*field).empty()) row.*field = std::move(other_row.*field);
+  if (row.attributes) return;
+  row.attributes = std::move(other_row.attributes);
+  row.attribute_cells = std::move(other_row.attribute_cells);
 }
 
 /// Returns `options` without the columns that `table` lacks, and that another of several tables may have.

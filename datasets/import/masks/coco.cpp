@@ -249,18 +249,21 @@ std::map<std::string, MaskSource> find_mask_sources(ImageFiles& files, std::map<
   return sources;
 }
 
-/// Records the names of the categories with these `values` in `files`. Throws Error(kData) if there are too many.
-void declare_categories(const std::map<std::string, int>& values, const ReadOptions& options, ImageFiles& files) {
+/// Records the categories in `files` as "VALUE:NAME", sorted by value. `values` maps each category's name to its pixel
+/// value in the masks. Throws Error(kData) if there are too many categories.
+void record_categories(const std::map<std::string, int>& values, const ReadOptions& options, ImageFiles& files) {
+  using Category = std::pair<std::string, int>;  // name, pixel value
+  std::vector<Category> categories(values.begin(), values.end());
+  std::ranges::sort(categories, {}, &Category::second);
   std::vector<std::string> names;
-  for (const auto& [name, value] : values) names.push_back(fmt::format("{}:{}", value, name));
-  std::ranges::sort(names, {}, [](const std::string& name) { return std::stoi(name); });
-  const bool has_too_high_value = !names.empty() && std::stoi(names.back()) >= kIgnoredPixel;
+  for (const auto& [name, value] : categories) names.push_back(fmt::format("{}:{}", value, name));
+  const bool has_too_high_value = !categories.empty() && categories.back().second >= kIgnoredPixel;
   const bool has_too_many = std::ssize(names) >= kMaxMaskClasses && !options.mask_threshold;
   if (has_too_high_value || has_too_many)
     fail(ErrorCode::kData,
          "expected at most {} categories in {}, found {}: {:.600}; choose some as in --mask-classes 0,{}, or merge all "
          "with --mask-threshold 1",
-         kMaxMaskClasses - 1, files.name, names.size(), format_list(names), std::stoi(names[0]));
+         kMaxMaskClasses - 1, files.name, names.size(), format_list(names), categories.front().second);
   if (!options.mask_threshold) files.pixel_info.mask_classes = names_text(names);
   files.findings.push_back(
       {Finding::kMasks, fmt::format("The masks are drawn from COCO annotations of {:.1000}", format_list(names))});
@@ -331,7 +334,7 @@ void draw_coco_masks(ImageFiles& files, const ReadOptions& options) {
       return std::ranges::count(options.mask_classes, category.second) == 0 &&
              std::ranges::count(options.mask_ignore, category.second) == 0;
     });
-  coco::declare_categories(values, options, files);
+  coco::record_categories(values, options, files);
   for (const auto& [path, file] : *parsed)
     if (file.unused > 0)
       files.findings.push_back(

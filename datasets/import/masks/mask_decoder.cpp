@@ -285,7 +285,7 @@ void MaskDecoder::check_values_are_obvious(RawSplit& train, const std::vector<in
     const std::string doubt =
         fmt::format("{}% of the pixels are foreground, which --mask-classes '{}' confirms",
                     100 * pixels_of(found[1]) / (pixels_of(found[1]) + pixels_of(0)), mask_values_text(found));
-    if (!options_.keeps_generated) refuse(train.name, found, "and " + doubt);
+    if (!options_.reads_generated_samples) refuse(train.name, found, "and " + doubt);
     train.findings.push_back(
         {Finding::kDoubtfulMasks, doubt + "; for black on white, list the two the other way round"});
   }

@@ -117,13 +117,13 @@ void decode_mask_values(const ImageFiles& files, const std::string& name, const 
     if (!as_in_header) fail(ErrorCode::kData, "{} does not match its header, or changed while it was read", name);
   };
   decode_frames(files.read(name).bytes, name, {.slice_axis = options.slice_axis}, [&](Frame& frame) {
-    check(++frames <= header.frames &&
-          (header.deep ? std::ssize(frame.values) : std::ssize(frame.pixels)) == std::ssize(values) * channels);
-    if (header.deep && channels > 1)
+    check(++frames <= header.frames && (header.is_high_depth ? std::ssize(frame.values) : std::ssize(frame.pixels)) ==
+                                           std::ssize(values) * channels);
+    if (header.is_high_depth && channels > 1)
       fail(ErrorCode::kData, "expected one channel in the mask {}, which has more than 8 bits, found {}", name,
            channels);
-    if (header.deep) std::ranges::copy(frame.values, values.begin());
-    for (int64_t p = 0; !header.deep && p < std::ssize(values); ++p) {
+    if (header.is_high_depth) std::ranges::copy(frame.values, values.begin());
+    for (int64_t p = 0; !header.is_high_depth && p < std::ssize(values); ++p) {
       const uint8_t* const pixel = &frame.pixels[p * channels];
       values[p] = channels < 3 ? pixel[0] : mask_color(pixel[0], pixel[1], pixel[2]);
       if (channels % 2 == 0 && pixel[channels - 1] < 255)
@@ -225,14 +225,14 @@ void drop_burned_in_entries(ImageFiles& files) {
     fail(ErrorCode::kData, "no training image is left in {}: each {}", files.name, kBurnedInReason);
 }
 
-/// Appends the channels of `more` to those of `split`.
-void append_channels(RawSplit& split, const RawSplit& more) {
-  split.image = [first = std::move(split.image), second = more.image, bytes = split.image_bytes()](int64_t index,
-                                                                                                   uint8_t* to) {
+/// Appends the channels of `added` to those of `split`.
+void append_channels(RawSplit& split, const RawSplit& added) {
+  split.image = [first = std::move(split.image), second = added.image, bytes = split.image_bytes()](int64_t index,
+                                                                                                    uint8_t* to) {
     first(index, to);
     second(index, to + bytes);
   };
-  split.channels += more.channels;
+  split.channels += added.channels;
 }
 
 /// Reads images whose channels are separate files (contrasts), or the volumes of a 4D file. Each channel is read as a
@@ -263,41 +263,51 @@ RawSource read_contrasts(const ImageFiles& files, const ReadOptions& options) {
   return source;
 }
 
-/// Checks each image against its mask, and returns the masks' headers by file name. Images that do not fit are removed
-/// with --skip-bad, and are otherwise an error. Also sets files.volumes, and notes scaled or displaced masks.
-std::map<std::string, ImageHeader> check_pairs(ImageFiles& files, const ReadOptions& options) {
-  std::map<std::string, ImageHeader> headers;  // by the name of a mask
-  std::vector<SkippedFile> problems;
-  std::vector<std::string> displaced, scaled;
-  for (auto* entries : {&files.train, &files.test}) {
-    std::vector<PairShape> shapes(entries->size());
-    ParallelPass("reading the headers of the masks in " + files.name, std::ssize(shapes))
-        .run(std::ssize(shapes), [&](int64_t i) { shapes[i] = inspect_pair(files, (*entries)[i], options); });
-    std::vector<ImageFiles::Entry> kept;
-    for (size_t i = 0; i < shapes.size(); ++i) {
-      ImageFiles::Entry& entry = (*entries)[i];
-      if (headers.empty()) files.volumes = shapes[i].volumes;
-      if (shapes[i].problem.empty() && shapes[i].volumes != files.volumes)
-        fail(ErrorCode::kData, "expected {} volumes in {} as in the files before it, found {}; remove one kind",
-             files.volumes, entry.name, shapes[i].volumes);
-      if (!shapes[i].problem.empty()) {
-        problems.push_back({entry.name, shapes[i].problem});
-        files.skipped.push_back({entry.name, "does not fit its mask"});
-        continue;
-      }
-      headers[entry.mask] = shapes[i].mask;
-      if (shapes[i].is_scaled) scaled.push_back(entry.mask);
-      if (shapes[i].is_displaced) displaced.push_back(entry.mask);
-      // Each contrast's window must leave out the same held-out images.
-      if (entry.group == 0 && (files.volumes > 1 || !entry.contrasts.empty())) {
-        const FileBytes file = files.read(entry.name);
-        entry.group = checksum64(file.bytes.data(), file.bytes.size());
-      }
-      kept.push_back(std::move(entry));
+/// Collects the results of comparing images with their masks.
+struct PairChecks {
+  std::map<std::string, ImageHeader> mask_headers;  ///< of the masks that fit, by file name
+  std::vector<SkippedFile> misfits;                 ///< images that do not fit their masks
+  std::vector<std::string> scaled_masks;            ///< masks of another size than their images
+  std::vector<std::string> displaced_masks;         ///< masks of another spacing or origin than their images
+};
+
+/// Removes the `entries` of one split that do not fit their masks, and records the results in `checks`. The first pair
+/// that fits sets files.volumes. Throws Error(kData) if a later pair has another number of volumes.
+void keep_fitting_pairs(std::vector<ImageFiles::Entry>& entries, ImageFiles& files, const ReadOptions& options,
+                        PairChecks& checks) {
+  std::vector<PairShape> shapes(entries.size());
+  ParallelPass("reading the headers of the masks in " + files.name, std::ssize(shapes))
+      .run(std::ssize(shapes), [&](int64_t i) { shapes[i] = inspect_pair(files, entries[i], options); });
+  std::vector<ImageFiles::Entry> kept;
+  for (size_t i = 0; i < shapes.size(); ++i) {
+    ImageFiles::Entry& entry = entries[i];
+    const PairShape& shape = shapes[i];
+    if (checks.mask_headers.empty()) files.volumes = shape.volumes;
+    if (!shape.problem.empty()) {
+      checks.misfits.push_back({entry.name, shape.problem});
+      files.skipped.push_back({entry.name, "does not fit its mask"});
+      continue;
     }
-    *entries = std::move(kept);
+    if (shape.volumes != files.volumes)
+      fail(ErrorCode::kData, "expected {} volumes in {} as in the files before it, found {}; remove one kind",
+           files.volumes, entry.name, shape.volumes);
+    checks.mask_headers[entry.mask] = shape.mask;
+    if (shape.is_scaled) checks.scaled_masks.push_back(entry.mask);
+    if (shape.is_displaced) checks.displaced_masks.push_back(entry.mask);
+    // The channels of such an image are read separately. A common group makes each reading hold out the same images.
+    if (entry.group == 0 && (files.volumes > 1 || !entry.contrasts.empty())) {
+      const FileBytes file = files.read(entry.name);
+      entry.group = checksum64(file.bytes.data(), file.bytes.size());
+    }
+    kept.push_back(std::move(entry));
   }
-  report_misfits(problems, "masks", files, options);
+  entries = std::move(kept);
+}
+
+/// Tells the user about the masks that are scaled or displaced relative to their images.
+void note_adjusted_masks(const PairChecks& checks, ImageFiles& files) {
+  const std::vector<std::string>& scaled = checks.scaled_masks;
+  const std::vector<std::string>& displaced = checks.displaced_masks;
   if (!scaled.empty())
     files.findings.push_back(
         {Finding::kMasks,
@@ -309,7 +319,17 @@ std::map<std::string, ImageHeader> check_pairs(ImageFiles& files, const ReadOpti
                                           "voxel by voxel, so check them with agon data preview",
                                           displaced.size()),
                               "such as " + displaced.front()});
-  return headers;
+}
+
+/// Checks each image against its mask, and returns the masks' headers by file name. Images that do not fit are removed
+/// with --skip-bad, and are otherwise an error.
+std::map<std::string, ImageHeader> check_pairs(ImageFiles& files, const ReadOptions& options) {
+  PairChecks checks;
+  keep_fitting_pairs(files.train, files, options, checks);
+  keep_fitting_pairs(files.test, files, options, checks);
+  report_misfits(checks.misfits, "masks", files, options);
+  note_adjusted_masks(checks, files);
+  return std::move(checks.mask_headers);
 }
 
 /// Holds the sizes of an image and its condition, or why they do not fit.

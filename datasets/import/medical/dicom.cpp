@@ -131,7 +131,7 @@ ImageHeader header_of(const DicomReply& reply) {
                      .height = reply.height,
                      .width = reply.width,
                      .channels = reply.channels == 3 ? 3 : 1,
-                     .deep = reply.deep != 0,
+                     .is_high_depth = reply.is_high_depth != 0,
                      .patient = reply.patient,
                      .pixel_aspect = reply.pixel_aspect,
                      .pixel_width = reply.pixel_width,
@@ -172,8 +172,8 @@ void decode_with(const Decoder& decoder, DecodeJob& job, DicomReply& reply) {
   for (int64_t i = 0; i < header.frames; ++i) {
     check(receive_all(decoder.socket(), &reply, sizeof reply));
     check_status(reply.status, job);
-    Frame frame{.pixels = std::vector<uint8_t>(header.deep ? 0 : samples),
-                .values = std::vector<float>(header.deep ? samples : 0),
+    Frame frame{.pixels = std::vector<uint8_t>(header.is_high_depth ? 0 : samples),
+                .values = std::vector<float>(header.is_high_depth ? samples : 0),
                 .window = reply.window,
                 .range = reply.range,
                 .inverted = reply.inverted != 0,

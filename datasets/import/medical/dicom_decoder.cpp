@@ -326,15 +326,15 @@ class DicomImage {
     remark(kIdentityShape, photometric_ == Photometric::MONOCHROME1 && shape == "IDENTITY");
     header_.channels = palette_.empty() ? samples_ : 3;
     // Frames are sent as floats unless their values can be shown as 8-bit pixels without rescaling or windowing.
-    header_.deep = palette_.empty() && (stored_.bits > 8 || stored_.kind != SampleType::kUnsigned || modality_lut_ ||
-                                        std::ranges::any_of(transforms_, changes_bytes));
-    if (header_.deep && !transforms_.empty() && stored_.kind != SampleType::kFloat) read_padding(data);
+    header_.is_high_depth = palette_.empty() && (stored_.bits > 8 || stored_.kind != SampleType::kUnsigned ||
+                                                 modality_lut_ || std::ranges::any_of(transforms_, changes_bytes));
+    if (header_.is_high_depth && !transforms_.empty() && stored_.kind != SampleType::kFloat) read_padding(data);
   }
 
   const DicomReply& header() const { return header_; }
 
-  /// Decodes frame `index` and sends it to the plugin: as floats after the modality rescale if header().deep is set,
-  /// and otherwise as 8-bit pixels. Returns false if the plugin is gone.
+  /// Decodes frame `index` and sends it to the plugin: as floats after the modality rescale if header().is_high_depth
+  /// is set, and otherwise as 8-bit pixels. Returns false if the plugin is gone.
   bool send_frame(int64_t index) const {
     std::vector<double> values = stored_values(index);
     DicomReply reply = header_;
@@ -352,10 +352,10 @@ class DicomImage {
       const auto padding_end = static_cast<float>(rescaled(padding_.high));
       reply.padding = {std::min(padding_start, padding_end), std::max(padding_start, padding_end)};
       reply.range = modality_lut_ ? modality_lut_->range() : stored_.range(transform.slope, transform.intercept);
-      if (header_.deep) reply.window = transform.window;
+      if (header_.is_high_depth) reply.window = transform.window;
     }
     const bool inverted = photometric_ == Photometric::MONOCHROME1 || (header_.remarks & kInverseShape);
-    if (header_.deep) {
+    if (header_.is_high_depth) {
       reply.inverted = inverted;
       return send(reply, std::vector<float>(values.begin(), values.end()));
     }

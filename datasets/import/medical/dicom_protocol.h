@@ -79,7 +79,7 @@ enum DicomRemark : uint32_t {
 /// Describes a file, and then each of its frames.
 struct DicomReply {
   DicomStatus status = DicomStatus::kOk;
-  int32_t deep = 0;
+  int32_t is_high_depth = 0;
   int64_t frames = 0;
   int64_t height = 0;
   int64_t width = 0;

@@ -129,10 +129,10 @@ Nifti read_header(const std::string& start, SequentialFile& file, const DecodeJo
   return nifti;
 }
 
-/// Converts the row-major `voxels` of one slice to a frame: to rescaled floats if `deep` is set, and otherwise to 8-bit
-/// pixels. May swap the bytes of `voxels` in place.
-Frame to_frame(std::string& voxels, const Nifti& nifti, bool deep) {
-  if (!deep) return {.pixels = {voxels.begin(), voxels.end()}};
+/// Converts the row-major `voxels` of one slice to a frame: to rescaled floats if `is_high_depth` is set, and otherwise
+/// to 8-bit pixels. May swap the bytes of `voxels` in place.
+Frame to_frame(std::string& voxels, const Nifti& nifti, bool is_high_depth) {
+  if (!is_high_depth) return {.pixels = {voxels.begin(), voxels.end()}};
   const int bytes = nifti.type.bits / 8;
   Frame frame{.values = std::vector<float>(voxels.size() / bytes),
               .window = nifti.window,
@@ -165,7 +165,7 @@ void decode(DecodeJob& job) {
                      .height = nifti.shape[row_axis],
                      .width = nifti.shape[column_axis],
                      .channels = nifti.channels,
-                     .deep = nifti.channels == 1 && !plain_bytes};
+                     .is_high_depth = nifti.channels == 1 && !plain_bytes};
   header.affine = nifti.affine;
   header.volumes = nifti.volumes;
   header.declared.orientation = orientation_text(nifti.directions[column_axis], nifti.directions[row_axis]);
@@ -192,7 +192,7 @@ void decode(DecodeJob& job) {
         for (int64_t x = 0; x < header.width; ++x)
           std::memcpy(&slice[(y * header.width + x) * voxel_bytes],
                       &block[index * stride[axis] + y * stride[row_axis] + x * stride[column_axis]], voxel_bytes);
-      job.emit(to_frame(slice, nifti, header.deep));
+      job.emit(to_frame(slice, nifti, header.is_high_depth));
     }
   }
   file.finish();

@@ -132,7 +132,7 @@ struct Page {
   int64_t channels() const {
     return has_bands() ? samples : (colors > 1 || photometric == PHOTOMETRIC_PALETTE ? 3 : 1) + has_alpha();
   }
-  bool is_deep() const {
+  bool is_high_depth() const {
     return photometric != PHOTOMETRIC_PALETTE && (type.bits > 8 || type.kind != SampleType::kUnsigned);
   }
 };
@@ -364,7 +364,7 @@ Frame read_values(TiffFile& file, const Page& page, const DecodeJob& job) {
 }
 
 Frame read_frame(TiffFile& file, const Page& page, const DecodeJob& job) {
-  if (page.is_deep()) return read_values(file, page, job);
+  if (page.is_high_depth()) return read_values(file, page, job);
   if (page.photometric == PHOTOMETRIC_YCBCR) return {.pixels = read_ycbcr(file, page, job)};
   if (page.photometric == PHOTOMETRIC_PALETTE) return {.pixels = read_indexed(file, page, job)};
   return {.pixels = read_pixels(file, page, job)};
@@ -398,7 +398,8 @@ void decode(DecodeJob& job) {
   const Page first = full == pages.end() ? pages[0] : *full;
   const auto is_frame = [&](const Page& page) {
     return page.height == first.height && page.width == first.width && page.channels() == first.channels() &&
-           page.is_deep() == first.is_deep() && page.orientation == first.orientation && page.reduced == first.reduced;
+           page.is_high_depth() == first.is_high_depth() && page.orientation == first.orientation &&
+           page.reduced == first.reduced;
   };
   int64_t frames = 0;
   for (const Page& page : pages) {
@@ -417,7 +418,7 @@ void decode(DecodeJob& job) {
                   .height = first.height,
                   .width = first.width,
                   .channels = first.channels(),
-                  .deep = first.is_deep(),
+                  .is_high_depth = first.is_high_depth(),
                   .note = note,
                   .has_bands = first.has_bands(),
                   .stacked = stacked > 0 && frames % stacked == 0 && first.channels() == 1 ? stacked : 1},

@@ -107,7 +107,8 @@ class Coordinator {
   std::unique_lock<std::recursive_mutex> enter();
   /// Applies a frame from a member. Returns null, or a description of how the frame violates the protocol.
   const char* apply(const PeerPtr& peer, ClientFrame& frame);
-  /// Applies a Data or Credit frame, like apply().
+  /// Passes a Data or Credit (flow control) frame from rank `from` on to the rank that it names. Returns null, or a
+  /// description of how the frame violates the protocol.
   const char* relay(int from, ClientFrame& frame);
   /// Forwards the chunks from rank `from` to rank `to` that expect() has announced. Penalizes a sender of a wrong size.
   void deliver(int from, int to);

@@ -188,7 +188,7 @@ void BatchedModel::select(const Tensor& x, const Pass& pass) {
   }
   if (network->takes_labels() && !pass.labels && replicas_ > 0)
     fail(ErrorCode::kUsage, "the {} needs class labels, but was given none; set Pass::labels", network->name());
-  const bool enables_random_layers = pass.training && pass.calibration_momentum == 0 && device_->holds_data();
+  const bool enables_random_layers = pass.is_training_step() && device_->holds_data();
   const auto is_random = [](const Network::Node& node) { return node.traits.random && !node.spec.frozen; };
   if (enables_random_layers && pass.key == RandomKey() && network->find(is_random))
     fail(ErrorCode::kUsage, "the {} has a random layer, but was given no key; set Pass::key", network->name());

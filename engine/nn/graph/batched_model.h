@@ -43,6 +43,9 @@ struct PassOptions {
   StridedPtr<float> gradients = {};    ///< [R, PassMemory::gradients]; the backward pass needs it with `activations`
   std::vector<Tensor> output_gradients = {};  ///< see Executor::output_gradients
   StridedPtr<float> state = {};               ///< [R, S]; if set, it replaces state()
+
+  /// Returns true in training mode, except in a calibration pass. Dropout and augmentation apply only then.
+  bool is_training_step() const { return training && calibration_momentum == 0; }
 };
 
 /// Holds device memory use, in bytes, without the padding between replicas.

@@ -132,6 +132,9 @@ struct LayerContext {
   LayerContext at_primal() const;
   /// Multiplies `values` [R, B, ...] in place by `factor`.
   void multiply(const Tensor& values, const ActivationGrad& factor) const;
+
+  /// Returns true in training mode, except in a calibration pass. Dropout and augmentation apply only then.
+  bool is_training_step() const { return training && calibration_momentum == 0; }
 };
 
 /// Describes the GEMM or convolution that a layer computes, for tools such as benchmarks.

@@ -194,15 +194,18 @@ std::vector<std::string> compare_with_cpu(TrialStep& tested) {
 /// Compares the replay of a CUDA graph on new noise with an eager run, on evenly spaced elements of each result. The
 /// comparison has a tolerance, because a user's kernel may add with atomics in any order.
 void compare_with_replay(TrialStep& tested, const std::vector<std::string>& names) {
-  constexpr int64_t kSamples = 256;
-  constexpr int64_t kFloats = kReplicas * kSamples;
+  constexpr int64_t kSamples = 256;  // elements compared per result and replica
+  constexpr int64_t kFloatsPerResult = kReplicas * kSamples;
   Device& gpu = tested.model().device();
-  const Buffer<float> first(tested.model().shared_device(), std::ssize(names) * kFloats);
-  const Buffer<float> second(tested.model().shared_device(), first.size());
-  const auto run = [&](uint64_t trial, const Buffer<float>& samples) {
+  const Buffer<float> graph_samples(tested.model().shared_device(), std::ssize(names) * kFloatsPerResult);
+  const Buffer<float> eager_samples(tested.model().shared_device(), graph_samples.size());
+  // Runs the step on the noise of `trial`, copies evenly spaced elements of each result to `samples`, and returns them.
+  const auto run_and_sample = [&](uint64_t trial, const Buffer<float>& samples) {
     float* to = samples.data();
     tested.run(trial, [&](const std::string&, const StridedPtr<float>& data, int64_t count) {
-      const int64_t step = (count + kSamples - 1) / kSamples | 1;  // An odd stride visits different channels.
+      const int64_t min_step = (count + kSamples - 1) / kSamples;
+      const int64_t step = min_step | 1;  // An odd stride visits different channels.
+      // Axpby serves as a strided copy of every step-th element.
       gpu.run(ops::Axpby{.replicas = kReplicas,
                          .count = 1,
                          .x = data,
@@ -213,18 +216,19 @@ void compare_with_replay(TrialStep& tested, const std::vector<std::string>& name
                          .rows = (count + step - 1) / step,
                          .x_step = step,
                          .y_step = 1});
-      to += kFloats;
+      to += kFloatsPerResult;
     });
     return samples.host();
   };
-  // The device captures a graph when it sees the same operations again. An operation that is missing from the graph
-  // leaves this trial's results in `first`, which the comparison then detects.
-  run(1, first);
-  const std::vector<float> replayed = run(2, first);
-  const std::vector<float> eager = run(2, second);
+  // The device captures a graph when it sees the same operations with the same buffers again. So the second run below
+  // uses a graph, and the third, with another buffer, is eager. An operation that is missing from the graph leaves the
+  // results of trial 1 in `graph_samples`, which the comparison then detects.
+  run_and_sample(1, graph_samples);
+  const std::vector<float> replayed = run_and_sample(2, graph_samples);
+  const std::vector<float> eager = run_and_sample(2, eager_samples);
   for (size_t i = 0; i < names.size(); ++i)
-    compare({&replayed[i * kFloats], kFloats}, {&eager[i * kFloats], kFloats}, gpu, "its eager run",
-            "a graph's replay of " + names[i], "AGON_CUDA_GRAPHS=0");
+    compare({&replayed[i * kFloatsPerResult], kFloatsPerResult}, {&eager[i * kFloatsPerResult], kFloatsPerResult}, gpu,
+            "its eager run", "a graph's replay of " + names[i], "AGON_CUDA_GRAPHS=0");
 }
 
 }  // namespace

@@ -26,7 +26,7 @@ class AugmentationLayer : public Layer {
   using Direction = ops::Augment::Direction;
 
   explicit AugmentationLayer(const LayerSpec& spec) : where_(spec.where) {}
-  static bool is_on(const LayerContext& c) { return c.training && c.calibration_momentum == 0; }
+  static bool is_on(const LayerContext& c) { return c.is_training_step(); }
   virtual void run(const LayerContext& c, Direction direction, const Tensor& from, const Tensor& to) const = 0;
 
  private:

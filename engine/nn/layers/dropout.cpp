@@ -21,9 +21,11 @@ class Dropout : public Layer {
   void backward(const LayerContext& c) const override { run(c, c.dy, c.dx); }
 
  protected:
+  /// Computes to = from * mask / (1 - p), or copies `from` outside of training. The random mask depends only on c.key,
+  /// so the backward pass applies the same mask to the gradient as the forward pass did to the input.
   virtual void run(const LayerContext& c, const Tensor& from, const Tensor& to) const {
-    const float rate = c.training && c.calibration_momentum == 0 ? rate_ : 0.f;
-    if (rate == 0.f && from.data == to.data) return;
+    const float rate = c.is_training_step() ? rate_ : 0.f;
+    if (rate == 0.f && from.data == to.data) return;  // In place, there is nothing to copy.
     c.device.run(ops::Dropout{.replicas = c.replicas,
                               .count = c.batch * from.row_size(),
                               .x = from.block(),

@@ -101,7 +101,7 @@ class Noise final : public Layer {
   /// again, from the same key.
   static View noise(const LayerContext& c) {
     const auto [H, W, C] = c.x.shape;
-    if (!c.training || c.calibration_momentum > 0) return {c.parameters[1], {1, H, W, 1}};
+    if (!c.is_training_step()) return {c.parameters[1], {1, H, W, 1}};
     const View drawn = c.math().temporary({c.batch, H, W, 1});
     c.device.run(ops::RandomFill{.replicas = c.replicas, .count = pixels(c), .y = drawn.data, .key = c.key});
     return drawn;

@@ -392,7 +392,7 @@ class DomainBatchNorm final : public BatchNorm {
   void forward(const LayerContext& c) const override {
     const Math math = c.math();
     const int64_t C = c.x.shape.channels;
-    if (c.training && c.calibration_momentum == 0) {
+    if (c.is_training_step()) {
       // Ordinary training uses the batch's statistics, and sends the update of the running ones to temporaries.
       LayerContext without_statistics = c;
       for (size_t i : {kRunningMean, kRunningVar}) without_statistics.parameters[i] = filled(c, {C}, 0).data;

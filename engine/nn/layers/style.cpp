@@ -65,7 +65,7 @@ class Truncation final : public Layer {
     jvp(c);  // y = slope * x
     if (!c.training) {
       c.math().add(c.y, (1 - slope(c)) * Factor(mean));
-    } else if (c.calibration_momentum == 0) {
+    } else if (c.is_training_step()) {
       c.math().assign(mean, (1 - kMomentum) * Factor(mean));
       c.math().add(mean, kMomentum / static_cast<float>(c.batch) * Factor(c.x));
     }

@@ -27,7 +27,7 @@ class WorkerOneHot final : public Layer {
   }
 
   void forward(const LayerContext& c) const override {
-    if (c.training && c.calibration_momentum == 0)
+    if (c.is_training_step())
       count(c);
     else
       draw(c);

@@ -74,7 +74,9 @@ struct Span {
   int64_t high;   ///< one past the last tap
 };
 
-/// Groups `count` windows into spans. Window i covers pixels first + i * step + tap, tap < taps, of an axis of `size`.
+/// Splits the `count` convolution windows along an axis of `size` pixels into spans: runs of consecutive windows in
+/// which the same filter taps lie inside the image. Window i covers `taps` pixels, starting at pixel `first + i *
+/// step`, which is negative if the window starts in the padding.
 inline std::vector<Span> spans(int64_t count, int64_t first, int64_t step, int64_t taps, int64_t size) {
   std::vector<Span> list;
   for (int64_t i = 0; i < count; ++i) {

@@ -148,7 +148,8 @@ void multiply_bf16(GemmArgs p, const Bf16Matmul* plan) {
   multiply_fp32(p);
 }
 
-/// Returns the number of chunks of each replica that keeps all threads busy.
+/// Returns into how many chunks each replica's GEMM must be split to keep all threads busy: 1 if there are at least as
+/// many replicas as threads, and otherwise one chunk per thread.
 int64_t useful_chunks(const Stream& stream, int64_t replicas) {
   return replicas >= stream.active_threads() ? 1 : stream.active_threads();
 }

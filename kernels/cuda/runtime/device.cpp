@@ -119,7 +119,8 @@ class CudaDevice final : public Device {
 #undef AGON_DEFINE
 
  private:
-  /// Validates an operation and appends it to the queue. Each check applies to the operations that have its field.
+  /// Validates an operation and appends it to the queue. `Op` is any type of operation, so each `if constexpr` tests
+  /// whether that type has the member to be checked. Also replaces bf16 by the precision that this GPU uses for it.
   template <class Op>
   void add(Op op) {
     deferred_.rethrow();

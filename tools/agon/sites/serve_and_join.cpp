@@ -124,8 +124,8 @@ void add_join(CLI::App& program) {
   command->add_flag("--trust-server", arguments->trust_server,
                     "Accept that the server and the other sites can learn about this site's images, or reconstruct "
                     "them, and that any of them can spoil the model; required");
-  const auto only_checks = std::make_shared<bool>();
-  command->add_flag("--check", *only_checks, "Print the run's settings, memory and traffic, and exit without training");
+  const auto check_only = std::make_shared<bool>();
+  command->add_flag("--check", *check_only, "Print the run's settings, memory and traffic, and exit without training");
   command
       ->add_option("--consent", arguments->consent,
                    "Join only with the settings for which --check has printed this value")
@@ -168,7 +168,7 @@ void add_join(CLI::App& program) {
       "    --cert site-1.crt --key site-1.key --ca ca.crt");
   command->callback([=] {
     if (arguments->quiet) hide_read_progress();
-    if (*only_checks) return print_check(*arguments, *as_json);
+    if (*check_only) return print_check(*arguments, *as_json);
     const JoinResult result = join(*arguments, terminal());
     if (*as_json) print_stdout("{}\n", json_text(result.to_json()));
   });

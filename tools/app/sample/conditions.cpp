@@ -172,7 +172,7 @@ class ConditionReader {
       return;
     }
     frontend_.print("agon: reading the files as masks, which the run's data had; --masks none reads them as images\n");
-    options_.keeps_generated = true;  // Read as for generated samples, where a mask may be mostly foreground.
+    options_.reads_generated_samples = true;  // Read as for generated samples, where a mask may be mostly foreground.
     if (mask_values_.size() > 2 && options_.mask_classes.empty()) {  // One mask need not have all classes.
       options_.mask_classes.assign(mask_values_.begin(), mask_values_.end());
       if (mask_values_.back() != kIgnoredPixel) options_.mask_ignore.push_back(kIgnoredPixel);
@@ -214,7 +214,7 @@ class ConditionReader {
     ReadOptions options = options_;
     options.channels = channels_of(header);
     // An intensity window applies only to images with more than 8 bits per value.
-    if (!header.deep && options.fixed_window()) options.window = std::monostate();
+    if (!header.is_high_depth && options.fixed_window()) options.window = std::monostate();
     const auto read = [&](const std::filesystem::path&, const ReadOptions& read_options) {
       ImageFiles files{.name = tree->name,
                        .train = {{.name = name, .mask = mask_values_.empty() ? "" : name}},

@@ -41,8 +41,8 @@ Dataset with_channels(const Dataset& images, int64_t channels) {
 }
 
 /// Converts float images from other programs to 8-bit pixels, and guesses their range: [0, 1], [-1, 1], [0, 255], or
-/// `real_window` for values far beyond these. The samples vote, so that an outlier cannot decide the range. If they
-/// disagree, adds a sentence to `doubts`, which may be null.
+/// `real_window` for values far beyond these. The guess counts how many images fit each range, so that one outlier
+/// cannot decide it. If the images suggest different ranges, appends a warning to `doubts`, which may be null.
 Dataset as_pixels(const Dataset& samples, const std::optional<Window>& real_window, std::vector<std::string>* doubts) {
   if (samples.windows().empty()) return samples;
   const std::vector<float> values = denormalize(samples);
@@ -191,7 +191,7 @@ std::optional<Dataset> load_samples(const std::string& source, const Dataset& re
   ReadOptions options{.resize = like.resize,
                       .skip_bad = like.skip_bad,
                       .slice_axis = like.slice_axis,
-                      .keeps_generated = true,
+                      .reads_generated_samples = true,
                       .follow_links = like.follow_links,
                       .keeps_rgb = true};
   // Image files are resized to match the real images. Arrays keep their shape.

@@ -131,23 +131,26 @@ struct ModelSaver final : Observer {
 /// Runs one site's side of a run: agrees to the settings, trains, and reconnects when the connection breaks.
 class SiteSession {
  public:
-  SiteSession(JoinArguments arguments, Address address, AuditLog log, Site own, const Frontend& frontend,
-              bool only_checks, std::shared_ptr<StatusMonitor> monitor)
+  /// Prints the warning about trust, and records the start of the session in the audit log. `site` holds this site's
+  /// data and metadata. `check_only` is true for `agon join --check`, which does not train.
+  SiteSession(JoinArguments arguments, Address address, AuditLog log, Site site, const Frontend& frontend,
+              bool check_only, std::shared_ptr<StatusMonitor> monitor)
       : frontend_(frontend),
         monitor_(std::move(monitor)),
         arguments_(std::move(arguments)),
         address_(std::move(address)),
         log_(std::move(log)),
-        own_(std::move(own)),
+        site_(std::move(site)),
         consent_(arguments_.server, arguments_.consent) {
     frontend_.print("agon: warning: {}\n", kTrustWarning);
     const SiteLimits& limits = arguments_.limits;
-    log_.write(only_checks ? "check" : "join",
+    log_.write(check_only ? "check" : "join",
                {{"server", arguments_.server},
                 {"data", arguments_.data},
-                {"metadata", parse_json(own_.metadata.to_json())},
+                {"metadata", parse_json(site_.metadata.to_json())},
                 {"limits", {{"memory", limits.memory}, {"disk", limits.disk}, {"threads", limits.threads}}}});
     log_.check();
+    // While this session exists, the model files that the run needs are requested from the server.
     set_model_source([this](const std::string& hash, int64_t part) { return request_part({hash, part}); });
   }
   ~SiteSession() { set_model_source({}); }
@@ -155,11 +158,11 @@ class SiteSession {
   /// Implements check_site().
   CheckResult check(const std::function<void(const SiteTerms&)>& on_terms) {
     const RunOffer offer = RunOffer::from_json(
-        join_server(address_, {own_.metadata.site, own_.metadata.to_json(), /*participates=*/false}).payload);
-    const RunManifest manifest = offer.manifest ? *offer.manifest : provisional_manifest(offer, own_.metadata);
-    const RunSetup run = make_run_setup(manifest, own_, rank_in(manifest, own_.metadata.site), arguments_.device);
-    const SiteCost cost = estimate_site_cost(run, own_.metadata, /*whole_run=*/true);
-    CheckResult result{.terms = {own_.metadata, offer, run.settings, cost, arguments_.limits}};
+        join_server(address_, {site_.metadata.site, site_.metadata.to_json(), /*participates=*/false}).payload);
+    const RunManifest manifest = offer.manifest ? *offer.manifest : provisional_manifest(offer, site_.metadata);
+    const RunSetup run = make_run_setup(manifest, site_, rank_in(manifest, site_.metadata.site), arguments_.device);
+    const SiteCost cost = estimate_site_cost(run, site_.metadata, /*whole_run=*/true);
+    CheckResult result{.terms = {site_.metadata, offer, run.settings, cost, arguments_.limits}};
     if (on_terms) on_terms(result.terms);
     consent_.load(run_folder(offer));
     consent_.accept_offer(offer.run_id, offer.settings);
@@ -181,9 +184,9 @@ class SiteSession {
       next_attempt = Clock::now() + std::chrono::seconds(1);  // at most one attempt per second
       std::optional<JoinResponse> response;
       try {
-        json metadata = parse_json(own_.metadata.to_json());
+        json metadata = parse_json(site_.metadata.to_json());
         if (offer_) metadata["run"] = offer_->run_id;  // lets the server refuse before this site takes a slot
-        response = join_server(address_, {own_.metadata.site, json_text(metadata)},
+        response = join_server(address_, {site_.metadata.site, json_text(metadata)},
                                [this](const std::string& payload) { on_accepted(payload); });
       } catch (const RootFailure&) {  // disconnected while waiting for the other sites
       } catch (const RunEnded&) {
@@ -222,7 +225,7 @@ class SiteSession {
 
  private:
   std::string request_part(const ModelRequest& request) const {
-    return join_server(address_, {own_.metadata.site, request.to_json(), /*participates=*/false}).payload;
+    return join_server(address_, {site_.metadata.site, request.to_json(), /*participates=*/false}).payload;
   }
 
   template <class... Values>
@@ -231,7 +234,7 @@ class SiteSession {
   }
 
   void open_status() {
-    monitor_->set_own_site(own_.metadata);
+    monitor_->set_own_site(site_.metadata);
     monitor_->set_connected(false);
     monitor_->open(arguments_.out);
     say("to watch this site, run agon status {}", shell_quote(arguments_.out));
@@ -262,7 +265,7 @@ class SiteSession {
     if (response.iteration >= 0 && !offer_->manifest)
       fail(ErrorCode::kData, "expected a run manifest for a run in progress, got none; contact the server's operator");
     const RunManifest manifest = response.iteration >= 0 ? *offer_->manifest : receive_manifest(*response.processes);
-    RunSetup run = make_run_setup(manifest, own_, response.processes->rank(), arguments_.device);
+    RunSetup run = make_run_setup(manifest, site_, response.processes->rank(), arguments_.device);
     if (const int ranks = response.processes->size(); ranks != 1 + std::ssize(manifest.sites))
       fail(ErrorCode::kData,
            "expected a server and {} sites, as in the run manifest, got {} ranks; contact the server's operator",
@@ -272,7 +275,7 @@ class SiteSession {
       log_.write("consent", {{"run", offer_->run_id},
                              {"settings_hash", settings_hash(offer_->settings)},
                              {"settings", parse_toml(run.settings.to_toml(), "the run's settings")}});
-      cost_ = estimate_site_cost(run, own_.metadata, /*whole_run=*/false);
+      cost_ = estimate_site_cost(run, site_.metadata, /*whole_run=*/false);
       if (main_program()) {
         log_.write("outgoing", {{"tensors", cost_->outgoing}});
         say("this site will send:\n  {}", fmt::join(cost_->outgoing, "\n  "));
@@ -294,7 +297,7 @@ class SiteSession {
         "disk", arguments_.limits.disk,
         [folder, logs = arguments_.out] { return folder_bytes(folder) + audit_log_bytes(logs); }, log_, frontend_);
     consent_.save(folder);
-    write_site_note(folder, own_);
+    write_site_note(folder, site_);
     write_site_reading(folder, arguments_.data, arguments_.reading);
     Trainer trainer(run.settings, run.data, response.processes);
     if (main_program()) trainer.context().world().loop().allowed_outgoing = cost_->outgoing;
@@ -311,7 +314,7 @@ class SiteSession {
     if (!arguments_.quiet) trainer.add_observer(std::make_shared<Progress>(frontend_));
     const Summary summary = trainer.fit();
     response.processes->wait_for_root();  // the server may still fail to write the results, and resume later
-    return report(summary, traffic_by_site(summary.comm_stats, *run.data.sites)[own_.metadata.site], saver->generator);
+    return report(summary, traffic_by_site(summary.comm_stats, *run.data.sites)[site_.metadata.site], saver->generator);
   } catch (const ProcessFailure&) {  // another site failed before training started
     return std::nullopt;
   } catch (const RootFailure&) {
@@ -323,7 +326,7 @@ class SiteSession {
 
   /// Writes the result of the run to the audit log, tells the user about it, and returns it.
   JoinResult report(const Summary& summary, const json& traffic, const std::string& generator) {
-    JoinResult result{.site = own_.metadata.site, .summary = summary, .traffic = traffic, .generator = generator};
+    JoinResult result{.site = site_.metadata.site, .summary = summary, .traffic = traffic, .generator = generator};
     log_.write("finished", result.to_json());
     log_.check();
     say("{} after {} iterations; the generator is {}",
@@ -338,7 +341,7 @@ class SiteSession {
   const JoinArguments arguments_;
   const Address address_;
   const AuditLog log_;
-  Site own_;
+  Site site_;
   Consent consent_;
   std::optional<RunOffer> offer_;  // the latest one
   std::optional<SiteCost> cost_;
@@ -347,7 +350,7 @@ class SiteSession {
 /// Sets up a site, and returns work(session). Applies the administrator's policy, loads the data, opens the audit log,
 /// and starts the watchdogs for memory and disk. An Error from `work` is written to the audit log and rethrown.
 template <class Work>
-auto with_session(JoinArguments arguments, const Frontend& frontend, bool only_checks, const Work& work) {
+auto with_session(JoinArguments arguments, const Frontend& frontend, bool check_only, const Work& work) {
   std::signal(SIGPIPE, SIG_IGN);
   Address address = parse_address(arguments.server, arguments.credentials);
   if (arguments.limits.threads == 0) arguments.limits.threads = std::max(1, available_cores() / 2);
@@ -360,7 +363,7 @@ auto with_session(JoinArguments arguments, const Frontend& frontend, bool only_c
     }
   umask(077);  // checkpoints are private
   const auto monitor =
-      std::make_shared<StatusMonitor>(frontend, "site", arguments.server, only_checks ? "" : arguments.metrics);
+      std::make_shared<StatusMonitor>(frontend, "site", arguments.server, check_only ? "" : arguments.metrics);
   Site site = load_site(arguments.data, arguments.name, data_options(arguments.reading));
   if (arguments.name.empty()) site.metadata.site = default_site_name(address, site.metadata.site);
   DatasetMetadata::from_json(site.metadata.to_json());  // validates the names locally
@@ -371,7 +374,7 @@ auto with_session(JoinArguments arguments, const Frontend& frontend, bool only_c
   address.audit = log.callback();
   const std::shared_ptr<Device> device =
       open_device(arguments.device, arguments.limits.threads);  // loads its libraries
-  SiteSession session(arguments, address, log, std::move(site), frontend, only_checks, monitor);
+  SiteSession session(arguments, address, log, std::move(site), frontend, check_only, monitor);
   const Watchdog memory_watchdog(
       "memory", arguments.limits.memory, [before = resident_bytes()] { return resident_bytes() - before; }, log,
       frontend);
@@ -424,12 +427,12 @@ json JoinResult::to_json() const {
 
 CheckResult check_site(const JoinArguments& arguments, const Frontend& frontend,
                        const std::function<void(const SiteTerms&)>& on_terms) {
-  return with_session(arguments, frontend, /*only_checks=*/true,
+  return with_session(arguments, frontend, /*check_only=*/true,
                       [&](SiteSession& site) { return site.check(on_terms); });
 }
 
 JoinResult join(const JoinArguments& arguments, const Frontend& frontend) {
-  return with_session(arguments, frontend, /*only_checks=*/false, [](SiteSession& site) { return site.join(); });
+  return with_session(arguments, frontend, /*check_only=*/false, [](SiteSession& site) { return site.join(); });
 }
 
 }  // namespace agon::app

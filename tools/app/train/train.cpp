@@ -273,9 +273,9 @@ void print_outcome(const PreparedRun& run, const Summary& summary, const Fronten
 void choose_size(Settings& settings, const Frontend& frontend, Communicator& processes) {
   const RunConfig& config = config_of(settings);
   const ReadOptions reading = data_options(settings);
-  const bool is_automatic =
-      is_open(settings, "generator") && is_open(settings, "discriminator") && !config.run.iterations.word.empty();
-  if (!is_automatic || reading.size > 0) return;
+  const bool is_all_automatic = is_automatic(settings, "generator") && is_automatic(settings, "discriminator") &&
+                                !config.run.iterations.word.empty();
+  if (!is_all_automatic || reading.size > 0) return;
   const bool has_sites = !reading.data_dependent;
   if (has_sites || config.data.path == kInMemory || is_synthetic(config.data.path)) return;
   std::optional<SizeChoice> choice;
