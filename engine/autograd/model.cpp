@@ -74,7 +74,8 @@ struct ModelCall : std::enable_shared_from_this<ModelCall> {
   std::vector<Value> forward(const std::vector<Value>& inputs, const Value& labels) {
     x = tensor_of(inputs[0]);
     for (size_t i = 1; i < inputs.size(); ++i) pass.inputs.push_back(tensor_of(inputs[i]));
-    pass.labels = labels_of(saved.emplace_back(labels));
+    saved.push_back(labels);
+    pass.labels = labels_of(labels);
     // Save the activations only if a backward pass is likely: in training mode, or if an input comes from a model that
     // trains. Otherwise only grad() can ask for one, and backward() then recomputes them.
     const bool allows_backward = is_grad_enabled() && batched.is_differentiable();
@@ -122,7 +123,8 @@ struct ModelCall : std::enable_shared_from_this<ModelCall> {
   std::vector<Value> backward(BackwardContext& c) {
     if (!pass.saves_activations) run(/*saves=*/true);
     const Value gradients = workspace(memory.gradients);
-    select(gradients, c.records ? std::span<const Value>() : c.dy);
+    // A second derivative reads dy again, so a recorded pass must not overwrite it.
+    make_current(gradients, /*reusable_dy=*/c.records ? std::span<const Value>() : c.dy);
     set_output_gradients(c.dy);
     if (c.fuses_step) {
       batched.optimizer().backward_and_step(*c.weight_scale);
@@ -136,20 +138,29 @@ struct ModelCall : std::enable_shared_from_this<ModelCall> {
     });
     if (!c.records) return input_gradients(c, found, gradients);
 
-    const std::vector<Value> dx = input_gradients(c, found, {});
-    std::vector<Value> arguments = c.inputs;
-    for (const Value& dy : c.dy) arguments.push_back(dy.defined() ? dy : tape.borrow({}));
-    std::string remedy;  // stays empty if the gradient can be differentiated
+    const std::vector<Value> dx = input_gradients(c, found, /*block=*/{});
+    record_backward(c, dx);
+    return dx;
+  }
+
+  /// Records that backward() has computed `dx` from the network's inputs and the gradients of its outputs.
+  void record_backward(const BackwardContext& c, const std::vector<Value>& dx) {
+    std::vector<Value> inputs_and_dy = c.inputs;
+    // The tape takes no undefined values, so an empty constant stands for a gradient that has not arrived.
+    for (const Value& dy : c.dy) inputs_and_dy.push_back(dy.defined() ? dy : tape.borrow({}));
+    record(dx, {.inputs = inputs_and_dy,
+                .rule = std::bind_front(&ModelCall::double_backward, shared_from_this()),
+                .obstacle = double_backward_error()});
+  }
+
+  /// Returns why the gradients of this call cannot be differentiated, or "" if they can.
+  std::string double_backward_error() const {
+    const char* remedy = nullptr;
     if (!network.twice_differentiable())
       remedy = "pass {.twice_differentiable = true} to sequential()";
     else if (!pass.training && network.state() > 0)
       remedy = "call train() first";
-    record(dx, {.inputs = arguments,
-                .rule = std::bind_front(&ModelCall::double_backward, shared_from_this()),
-                .obstacle = remedy.empty() ? ""
-                                           : fmt::format("cannot differentiate a gradient of the {}; {}",
-                                                         network.name(), remedy)});
-    return dx;
+    return remedy ? fmt::format("cannot differentiate a gradient of the {}; {}", network.name(), remedy) : "";
   }
 
   /// Backpropagates through backward(), whose inputs are those of the network, and then the gradients of its outputs.
@@ -160,16 +171,18 @@ struct ModelCall : std::enable_shared_from_this<ModelCall> {
   std::vector<Value> double_backward(BackwardContext& c) {
     const Value gradients = workspace(memory.gradients);
     const Value activations = workspace(memory.activations);
-    select(gradients, {});
+    make_current(gradients, /*reusable_dy=*/{});
     const Grads wanted = wanted_by(c);
-    const size_t inputs = network.inputs();
+    const size_t input_count = network.inputs();
+    const std::span<const Value> output_gradients = std::span(c.inputs).subspan(input_count);  // e
     const bool is_curved = network.is_curved();
     const PassFlops& flops = batched.pass_flops();
     // The cost is one forward pass and one backward pass, plus a second backward pass if the Jacobian varies.
     batched.record_compute(flops.forward + (1 + is_curved) * flops.backward[static_cast<int>(wanted)], 2 + is_curved);
-    std::vector<Value> tangents;
-    for (size_t i = 0; i < inputs; ++i) tangents.push_back(c.dy[i].defined() ? c.dy[i] : full_like(c.inputs[i], 0));
-    std::vector<Tensor> found(c.inputs.size());
+    std::vector<Value> tangents;  // r
+    for (size_t i = 0; i < input_count; ++i)
+      tangents.push_back(c.dy[i].defined() ? c.dy[i] : full_like(c.inputs[i], 0));
+    std::vector<Tensor> found(c.inputs.size());  // the gradients of the network's inputs, and then those of e
     Executor::Curvatures curvatures;
     // Compute J r, and backpropagate e through that linearized pass.
     with_weight_gradients(c, /*is_complete=*/false, [&](const Executor::WithGradients& with_gradients) {
@@ -179,10 +192,10 @@ struct ModelCall : std::enable_shared_from_this<ModelCall> {
       linearized.activations = tensor_of(activations).block();
       std::ranges::transform(tangents, linearized.inputs.begin(), tensor_of);
       linearized.forward();
-      set_output_gradients(std::span(c.inputs).subspan(inputs));
+      set_output_gradients(output_gradients);
       model->scratch.release();
       curvatures = linearized.double_backward(batched.math(model->scratch), wanted, with_gradients);
-      for (size_t i = inputs; i < found.size(); ++i) found[i] = linearized.output(i - inputs);
+      for (size_t i = 0; i < output_gradients.size(); ++i) found[input_count + i] = linearized.output(i);  // J r
     });
     // Backpropagate what has reached the inputs of the layers whose Jacobians vary through the ordinary network.
     if (is_curved)
@@ -190,9 +203,11 @@ struct ModelCall : std::enable_shared_from_this<ModelCall> {
         set_output_gradients({});
         std::ranges::copy(batched.executor().backward_with(curvatures, wanted, with_gradients), found.begin());
       });
-    const std::vector<Value> dx = input_gradients(c, found, {});
-    std::ranges::copy(c.inputs, std::back_inserter(tangents));
-    record(dx, {.inputs = tangents, .obstacle = "cannot compute a third derivative"});
+    const std::vector<Value> dx = input_gradients(c, found, /*block=*/{});
+    // Record what dx depends on, so that backpropagating through it fails instead of treating it as a constant.
+    std::vector<Value> dependencies = std::move(tangents);
+    std::ranges::copy(c.inputs, std::back_inserter(dependencies));
+    record(dx, {.inputs = dependencies, .obstacle = "cannot compute a third derivative"});
     return dx;
   }
 
@@ -234,11 +249,11 @@ struct ModelCall : std::enable_shared_from_this<ModelCall> {
   }
 
   /// Makes this call the model's current pass, with `gradients` as the workspace of its backward pass. Output gradients
-  /// in `dy` that nothing else refers to are used in place, which saves a copy.
-  void select(const Value& gradients, std::span<const Value> dy) const {
+  /// in `reusable_dy` that nothing else refers to are used in place, which saves a copy.
+  void make_current(const Value& gradients, std::span<const Value> reusable_dy) const {
     BatchedModel::Pass backward = pass;
     backward.gradients = tensor_of(gradients).block();
-    for (const Value& gradient : dy) {
+    for (const Value& gradient : reusable_dy) {
       const bool may_overwrite = gradient.defined() && is_exclusive(gradient);
       backward.output_gradients.push_back(may_overwrite ? tensor_of(gradient) : Tensor());
     }
@@ -309,14 +324,14 @@ std::shared_ptr<const Network> resized_network(ModelImpl& model, const std::vect
     while (i < shapes.size() && shapes[i] == network.input(i)) ++i;
     return i;
   };
+  const auto takes_shapes = [&](const auto& network) { return first_mismatch(*network) == shapes.size(); };
   const size_t changed = first_mismatch(original);
   if (changed == shapes.size()) return nullptr;
 
   auto& cache = model.resized;
-  const auto cached =
-      std::ranges::find_if(cache, [&](const auto& network) { return first_mismatch(*network) == shapes.size(); });
+  const auto cached = std::ranges::find_if(cache, takes_shapes);
   if (cached != cache.end()) {
-    cache.splice(cache.begin(), cache, cached);
+    cache.splice(cache.begin(), cache, cached);  // Move it to the front, as the most recently used.
     return cache.front();
   }
   try {
@@ -580,6 +595,7 @@ Value Model::weights() const {
     });
     return std::vector<Value>();
   };
+  // A node without inputs counts as freed (see TapeNode::cut()), so pass an empty constant.
   return tape.record({tape.copy(all, 1, all.shape)}, {.inputs = {tape.borrow({})}, .rule = rule, .model = impl_});
 }
 

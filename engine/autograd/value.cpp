@@ -5,6 +5,7 @@
 #include <cmath>
 #include <numeric>
 #include <ranges>
+#include <span>
 
 #include "engine/autograd/tape.h"
 
@@ -111,28 +112,29 @@ Value sum_or_expand(const Value& x, const Sizes& sizes);
 /// and each of its gradients are computed by ops::MapReduce.
 Value map_reduce(const Pointwise& f, const Value& a, const Value& b, const Sizes& sizes) {
   const bool is_linear = f.function == Function::kIdentity;
-  const Tensor first = tensor_of(a);
+  const Tensor a_tensor = tensor_of(a);
   const bool is_unchanged = is_linear && f.alpha == 1 && !b.defined() && sizes == sizes_of(a);
   if (is_unchanged) return reinterpret(a, a.batch(), a.shape());
   const std::vector<Value> inputs = b.defined() ? std::vector{a, b} : std::vector{a};
   Tape& tape = checked_tape("a product", inputs);
   const Value y = tape.empty(sizes);
-  tape.note(f.alpha + static_cast<int>(f.function));
-  tape.math.assign(tensor_of(y), static_cast<float>(f.alpha) * apply(f.function, first, f.derivative) *
-                                     (b.defined() ? View(tensor_of(b)) : View()));
+  tape.note(f.alpha + static_cast<int>(f.function));  // for the hash that detects ranks which diverge
+  const Factor f_of_a = static_cast<float>(f.alpha) * apply(f.function, a_tensor, f.derivative);
+  tape.math.assign(tensor_of(y), f_of_a * (b.defined() ? View(tensor_of(b)) : View()));
   const auto rule = [=](BackwardContext& c) {
     const Value& dy = c.dy[0];
     c.scale *= f.alpha;
-    std::vector<Value> dx(2);
     // da = f'(a) * b * dy and db = f(a) * dy, each summed or broadcast to the shape of its input.
+    Value da;
     if (is_linear && !b.defined())
-      dx[0] = sum_or_expand(dy, sizes_of(a));
+      da = sum_or_expand(dy, sizes_of(a));
     else if (c.needs[0] && is_linear)
-      dx[0] = map_reduce({}, dy, b, sizes_of(a));
+      da = map_reduce({}, dy, b, sizes_of(a));
     else if (c.needs[0])
-      dx[0] = map_reduce({f.function, f.derivative + 1}, a, b.defined() ? dy * b : dy, sizes_of(a));
-    if (b.defined() && c.needs[1]) dx[1] = map_reduce({f.function, f.derivative}, a, dy, sizes_of(b));
-    return dx;
+      da = map_reduce({f.function, f.derivative + 1}, a, b.defined() ? dy * b : dy, sizes_of(a));
+    Value db;
+    if (b.defined() && c.needs[1]) db = map_reduce({f.function, f.derivative}, a, dy, sizes_of(b));
+    return std::vector{da, db};
   };
   return tape.record(
       {y}, {.inputs = inputs, .rule = rule, .obstacle = f.derivative < 2 ? "" : "cannot compute a third derivative"});
@@ -153,11 +155,20 @@ bool is_followed_by(const Value& first, const Value& second) {
          a.data + a.size_per_replica() == b.data;
 }
 
-/// Concatenates the memory of `values` into one value of `sizes`. Copies nothing if the values are already adjacent,
-/// and does not copy the first value if the others fit into the spare room after it.
+/// Copies `values` into the memory of `y`, one after another, from float number `offset` on.
+void copy_in_sequence(Tape& tape, std::span<const Value> values, const Value& y, int64_t offset) {
+  for (const Value& x : values) {
+    tape.assign(tape.view(y, offset, x.batch(), x.shape()), x);
+    offset += memory_of(x).size_per_replica();
+  }
+}
+
+/// Concatenates the memory of `values` into one value of `sizes`, with as few copies as possible.
 Value join(Tape& tape, const std::vector<Value>& values, const Sizes& sizes) {
   const auto [B, H, W, C] = sizes;
   const Value& first = values.front();
+
+  // Adjacent values need no copy: the result is a view of them all.
   const bool are_adjacent = std::ranges::adjacent_find(values, std::not_fn(is_followed_by)) == values.end();
   if (are_adjacent) {
     const bool are_exclusive = std::ranges::all_of(values, is_exclusive);
@@ -166,18 +177,21 @@ Value join(Tape& tape, const std::vector<Value>& values, const Sizes& sizes) {
     y.impl().has_own_elements = are_exclusive;
     return y;
   }
-  int64_t offset = memory_of(first).size_per_replica();
-  const bool appends = first.impl().scope == tape.scope().id && offset + first.impl().spare_floats >= B * H * W * C;
-  if (appends) first.impl().spare_floats = 0;
-  const Value y = appends ? tape.view(first, 0, B, {H, W, C}) : tape.empty(sizes);
-  y.impl().classes = first.classes();
-  if (!appends) offset = 0;
-  for (size_t i = appends ? 1 : 0; i < values.size(); ++i) {
-    const Value& x = values[i];
-    tape.assign(tape.view(y, offset, x.batch(), x.shape()), x);
-    offset += memory_of(x).size_per_replica();
+
+  // The first value stays in place if the others fit into the spare room that Tape::empty() has reserved after it.
+  const int64_t first_floats = memory_of(first).size_per_replica();
+  const bool has_room = first_floats + first.impl().spare_floats >= B * H * W * C;
+  if (has_room && first.impl().scope == tape.scope().id) {
+    first.impl().spare_floats = 0;
+    const Value y = tape.view(first, 0, B, {H, W, C});
+    copy_in_sequence(tape, std::span(values).subspan(1), y, /*offset=*/first_floats);
+    return y;
   }
-  y.impl().has_own_elements = !appends;
+
+  const Value y = tape.empty(sizes);
+  y.impl().classes = first.classes();
+  copy_in_sequence(tape, values, y, /*offset=*/0);
+  y.impl().has_own_elements = true;  // The views that the copies went through are gone.
   return y;
 }
 
@@ -267,12 +281,13 @@ Value Value::narrow(Dim dim, int64_t start, int64_t length) const {
   };
   Tape* const tape = impl().tape.get();
   if (length == size) return reinterpret(*this, batch(), shape());
+  // Add both arguments, packed into one number, to the hash that detects ranks which diverge.
   tape->note(static_cast<double>(4 * start + axis_of(dim)));
   const auto [B, H, W, C] = with_length(length);
   // A contiguous slice is a view, and any other a copy. The backward rule pads the gradient with zeros.
   const bool is_view = is_outermost(sizes_of(*this), dim);
-  const Value y =
-      is_view ? tape->view(*this, start * (B * H * W * C / length), B, {H, W, C}) : tape->empty(B, {H, W, C});
+  const int64_t floats_per_index = B * H * W * C / length;
+  const Value y = is_view ? tape->view(*this, start * floats_per_index, B, {H, W, C}) : tape->empty(B, {H, W, C});
   if (!is_view) tape->math.assign(tensor_of(y), View(tensor_of(*this)).narrow(axis_of(dim), start, length));
   return rearranged(*this, y, [=](const Value& dy) {
     const Value dx = tape->full(with_length(size), 0);
@@ -300,7 +315,7 @@ std::vector<Value> Value::chunk(int64_t count) const {
 Value cat(const std::vector<Value>& values, Dim dim) {
   Tape& tape = checked_tape("cat()", values);
   const size_t axis = axis_of(dim);
-  std::vector<int64_t> starts{0};
+  std::vector<int64_t> starts{0};  // where each value begins along `dim`, followed by the total length
   for (const Value& x : values) {
     if (reduced_sizes(x, {dim}) != reduced_sizes(values[0], {dim}))
       fail(ErrorCode::kUsage, "cat() expected equal sizes in the other dimensions, got {} and {}",
@@ -317,8 +332,9 @@ Value cat(const std::vector<Value>& values, Dim dim) {
   const bool is_contiguous = is_outermost(sizes, dim);
   const Value y = is_contiguous ? join(tape, values, sizes) : tape.empty(sizes);
   y.impl().is_probability = false;
-  for (size_t i = 0; !is_contiguous && i < values.size(); ++i)
-    tape.math.assign(View(tensor_of(y)).narrow(axis, starts[i], starts[i + 1] - starts[i]), tensor_of(values[i]));
+  if (!is_contiguous)
+    for (size_t i = 0; i < values.size(); ++i)
+      tape.math.assign(View(tensor_of(y)).narrow(axis, starts[i], starts[i + 1] - starts[i]), tensor_of(values[i]));
   const auto rule = [dim, starts](const BackwardContext& c) {
     std::vector<Value> dx(c.needs.size());
     for (size_t i = 0; i < dx.size(); ++i)

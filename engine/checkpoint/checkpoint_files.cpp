@@ -17,7 +17,8 @@ namespace agon {
 namespace {
 
 bool is_part(const std::string& path) { return fs::path(path).filename().string().find(".part-") != std::string::npos; }
-bool is_part(const std::string& path, int processes) {
+/// Returns whether `path` is a part that a run with this number of `processes` has written.
+bool is_part_for(const std::string& path, int processes) {
   return path.ends_with(fmt::format("-of-{}.safetensors", processes));
 }
 
@@ -93,7 +94,7 @@ void prune_checkpoints(const std::string& newest, int64_t keep, int processes) {
   for (const std::string& file : list_checkpoint_files(folder)) {
     // A run with another number of processes may have left parts for the same iteration.
     const bool is_stale_part =
-        checkpoint_stem(file) == checkpoint_stem(newest) && is_part(file) && !is_part(file, processes);
+        checkpoint_stem(file) == checkpoint_stem(newest) && is_part(file) && !is_part_for(file, processes);
     if (!kept.contains(checkpoint_stem(file)) || is_stale_part) fs::remove(file, ignored);
   }
   remove_partial_files(folder, ".partial");
@@ -113,7 +114,8 @@ void prune_parts(const std::string& newest, int64_t keep_from, int64_t keep) {
   std::error_code ignored;
   for (int64_t i = 0; i < std::ssize(parts); ++i) {
     const bool is_too_old = iteration_of(parts[i]) < keep_from || i < newest_index - keep;
-    if (is_too_old || i > newest_index) fs::remove(parts[i], ignored);
+    const bool is_abandoned = i > newest_index;  // The run has resumed from an earlier iteration.
+    if (is_too_old || is_abandoned) fs::remove(parts[i], ignored);
   }
   remove_partial_files(folder, suffix + ".partial");
 }

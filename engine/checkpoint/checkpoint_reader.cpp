@@ -70,7 +70,7 @@ class CheckpointReader {
   void open_parts(const Membership& membership) {
     const std::vector<int64_t>& workers = membership.local_workers();
     const std::vector<UntrustedJson> parts = description_.at("parts").list(0, membership.workers());
-    if (parts.empty() && !workers.empty()) open_main_file();
+    if (parts.empty() && !workers.empty()) open_main_file();  // A single process has written all workers into it.
     for (const UntrustedJson& part : parts) {
       const std::vector<int64_t> stored = part.at("workers").worker_ids(membership.workers());
       const bool has_local_worker = std::ranges::find_first_of(stored, workers) != stored.end();
@@ -203,6 +203,35 @@ class CheckpointReader {
   std::map<int64_t, RowLocation> locations_;  ///< By worker. Without parts, the main file has all owners in order.
 };
 
+/// Restores the optimizer's step counts and learning rates, which the header lists for the replicas of all ranks.
+/// `saved_indices` has the position of each local replica in those lists. `saved` and `current` describe the optimizer
+/// in the checkpoint and in the settings.
+void read_optimizer_counters(const CheckpointReader& checkpoint, const std::string& name, Optimizer& optimizer,
+                             const std::vector<int64_t>& saved_indices, const UntrustedJson& saved,
+                             const nlohmann::json& current) {
+  constexpr int32_t kMaxSteps = INT32_MAX / 4 * 3;  // leaves room to count on without overflow
+  const int64_t replicas = saved_indices.empty() ? 0 : std::ranges::max(saved_indices) + 1;
+  const std::vector<UntrustedJson> all_steps = checkpoint.step_counts(name, replicas);
+  const std::vector<UntrustedJson> all_rates = checkpoint.learning_rates(name, replicas);
+  std::vector<int32_t> steps = optimizer.step_counts();
+  std::vector<float> rates = optimizer.learning_rates();
+  for (size_t r = 0; r < saved_indices.size(); ++r) {
+    steps[r] = static_cast<int32_t>(all_steps[saved_indices[r]].integer(0, kMaxSteps));
+    rates[r] = static_cast<float>(all_rates[saved_indices[r]].number(0, std::numeric_limits<float>::max()));
+  }
+  optimizer.set_step_counts(steps);
+
+  // If the settings have changed the learning rate, scale a rate that the algorithm has adapted, and replace any other.
+  const auto new_rate = current["rate"].get<double>();
+  const double old_rate = saved.at("rate").number(0, 1e30);
+  if (new_rate != old_rate)
+    for (float& rate : rates) {
+      const bool was_adapted = old_rate > 0 && rate != static_cast<float>(old_rate);
+      rate = static_cast<float>(was_adapted ? rate * (new_rate / old_rate) : new_rate);
+    }
+  optimizer.set_learning_rates(rates);
+}
+
 /// Loads the local replicas of a model and their optimizer state. If `part_missing`, this rank's file could not be
 /// read, and the weights and moments of its workers are not loaded.
 void read_model(const CheckpointReader& checkpoint, const std::string& name, BatchedModel& model, const World& world,
@@ -211,14 +240,14 @@ void read_model(const CheckpointReader& checkpoint, const std::string& name, Bat
   // With several processes, now or when the checkpoint was written, each worker's row has to be looked up. Otherwise
   // the main file has all replicas in order.
   const bool by_worker = !model.on_server() && (world.is_distributed() || checkpoint.has_parts());
-  std::vector<int64_t> local;  // Index of each local replica among the replicas of all ranks.
+  std::vector<int64_t> saved_indices;  // Index of each local replica among the replicas of all ranks.
   if (by_worker) {
-    for (const int64_t worker : workers.local_workers()) local.push_back(workers.owner_index(worker));
+    for (const int64_t worker : workers.local_workers()) saved_indices.push_back(workers.owner_index(worker));
   } else if (world.is_server()) {
-    local.resize(num_rows(checkpoint.main_file(), name + ".weights"));
-    std::iota(local.begin(), local.end(), 0);
+    saved_indices.resize(num_rows(checkpoint.main_file(), name + ".weights"));
+    std::iota(saved_indices.begin(), saved_indices.end(), 0);
   }
-  model.set_replicas(std::ssize(local));
+  model.set_replicas(std::ssize(saved_indices));
 
   // If the settings name another optimizer than the checkpoint does, its state starts from zero.
   const nlohmann::json current =
@@ -232,36 +261,17 @@ void read_model(const CheckpointReader& checkpoint, const std::string& name, Bat
     if (arena.moment && optimizer_changed) continue;
     const std::string tensor = name + "." + arena.name;
     const size_t bytes = static_cast<size_t>(arena.count) * sizeof(float);
-    for (size_t r = 0; r < local.size(); ++r) {
+    for (size_t r = 0; r < saved_indices.size(); ++r) {
       const std::byte* const from =
-          by_worker ? checkpoint.worker_row(tensor, workers, workers.local_workers()[r], arena.count, /*flat=*/false)
-                    : checkpoint.main_file().at(tensor, "F32", {std::ssize(local), arena.count}).data + r * bytes;
+          by_worker
+              ? checkpoint.worker_row(tensor, workers, workers.local_workers()[r], arena.count, /*flat=*/false)
+              : checkpoint.main_file().at(tensor, "F32", {std::ssize(saved_indices), arena.count}).data + r * bytes;
       world.device().upload(arena.rows.at(static_cast<int64_t>(r)), from, bytes);
     }
   }
   if (!model.trains()) return;
 
-  // Restore the step counts and learning rates, which the header lists for the replicas of all ranks.
-  constexpr int32_t kMaxSteps = INT32_MAX / 4 * 3;  // leaves room to count on without overflow
-  const int64_t replicas = local.empty() ? 0 : std::ranges::max(local) + 1;
-  const std::vector<UntrustedJson> all_steps = checkpoint.step_counts(name, replicas);
-  const std::vector<UntrustedJson> all_rates = checkpoint.learning_rates(name, replicas);
-  std::vector<int32_t> steps = model.optimizer().step_counts();
-  std::vector<float> rates = model.optimizer().learning_rates();
-  for (size_t r = 0; r < local.size(); ++r) {
-    steps[r] = static_cast<int32_t>(all_steps[local[r]].integer(0, kMaxSteps));
-    rates[r] = static_cast<float>(all_rates[local[r]].number(0, std::numeric_limits<float>::max()));
-  }
-  model.optimizer().set_step_counts(steps);
-  const auto new_rate = current["rate"].get<double>();
-  const double old_rate = saved.at("rate").number(0, 1e30);
-  if (new_rate != old_rate)
-    for (float& rate : rates) {
-      // The settings have changed the learning rate. Scale a rate that the algorithm has adapted; replace any other.
-      const bool mutated = old_rate > 0 && rate != static_cast<float>(old_rate);
-      rate = static_cast<float>(mutated ? rate * (new_rate / old_rate) : new_rate);
-    }
-  model.optimizer().set_learning_rates(rates);
+  read_optimizer_counters(checkpoint, name, model.optimizer(), saved_indices, saved, current);
   if (optimizer_changed) model.optimizer().reset();
 }
 
@@ -304,6 +314,25 @@ std::string read_local_state(const std::string& path, const CheckpointTarget& ta
   return part_error;
 }
 
+/// Returns whether the checkpoint counts as loaded on all ranks, given whether this rank has `loaded` it. If it fails
+/// only elsewhere, appends that to `damaged`. Collective.
+bool agree_on_loaded(bool loaded, const std::string& path, const CheckpointTarget& target,
+                     std::vector<std::string>& damaged) {
+  const World& world = target.world;
+  // With untrusted sites, only the server decides, because a site can continue without its part.
+  const bool server_decides = world.screening() && target.workers_without_state;
+  if (server_decides) {
+    const bool server_has_loaded = world.processes().broadcast(int64_t{loaded}) != 0;
+    if (server_has_loaded && !loaded) fail(ErrorCode::kData, "{}", damaged.back());
+    if (loaded && !server_has_loaded) damaged.push_back(fmt::format("{} is damaged on the server", path));
+    return server_has_loaded;
+  }
+  const bool all_have_loaded = !world.processes().any(!loaded);
+  if (loaded && !all_have_loaded)
+    damaged.push_back(fmt::format("{} or one of its parts is missing or damaged on another rank", path));
+  return all_have_loaded;
+}
+
 /// Sets `without_state` to the workers whose ranks could not read their part of the checkpoint. Returns whether the run
 /// can continue: false if workers are alive, but no connected one has loaded models that others could copy. Collective.
 bool find_workers_without_state(const World& world, bool part_missing, std::vector<int64_t>& without_state) {
@@ -343,19 +372,10 @@ bool read_checkpoint(const std::string& path, const CheckpointTarget& target, st
     if (error.code() != ErrorCode::kData) throw;  // Not caused by the file.
     damaged.push_back(error.what());
   }
-  // Agree on whether the checkpoint counts as loaded. With untrusted sites, only the server decides, because a site can
-  // continue without its part. Otherwise every rank must have loaded it.
-  if (world.screening() && target.workers_without_state) {
-    if (!world.processes().broadcast(int64_t{loaded})) {
-      if (loaded) damaged.push_back(fmt::format("{} is damaged on the server", path));
-      return false;
-    }
-    if (!loaded) fail(ErrorCode::kData, "{}", damaged.back());
-  } else if (world.processes().any(!loaded)) {
-    if (loaded) damaged.push_back(fmt::format("{} or one of its parts is missing or damaged on another rank", path));
-    return false;
-  }
-  if (!target.workers_without_state) return true;
+  if (!agree_on_loaded(loaded, path, target, damaged)) return false;
+
+  const bool requires_all_parts = !target.workers_without_state;
+  if (requires_all_parts) return true;
   if (!find_workers_without_state(world, !part_error.empty(), *target.workers_without_state)) {
     damaged.push_back(fmt::format("no connected site has its part of {}", path));
     return false;

@@ -110,6 +110,18 @@ void sanitize_error(PartStatus& status) {
   }
 }
 
+bool has_part_error(const PartStatus& status) { return status.error[0] != '\0'; }
+
+/// Logs the sites whose `statuses` have an error, because an operator must know which site has stopped the run.
+void log_failed_sites(const World& world, const std::vector<PartStatus>& statuses) {
+  if (!world.screening()) return;
+  for (const int64_t worker : world.membership().owners()) {
+    const int rank = world.membership().rank_of(worker);
+    if (rank != 0 && has_part_error(statuses[rank]))
+      log_warning("{} cannot write its part of the checkpoint", world.screening()->site_of(worker));
+  }
+}
+
 /// Gathers the status of every rank on rank 0, and returns them by rank. On every rank, element 0 is rank 0's status
 /// with the first error that any rank reported. Collective.
 std::vector<PartStatus> exchange_status(const World& world, const PartStatus& local) {
@@ -131,22 +143,55 @@ std::vector<PartStatus> exchange_status(const World& world, const PartStatus& lo
     }
   }
   processes.exchange(status_sends, status_receives);
-  const auto has_error = [](const PartStatus& status) { return status.error[0] != '\0'; };
+  // The outcome is the first error that any rank has reported, with the other fields from rank 0.
   for (PartStatus& status : statuses) {
     sanitize_error(status);
-    if (!has_error(outcome)) outcome = status;
-  }
-  for (const int64_t worker : world.membership().owners()) {  // An operator must know which site has stopped the run.
-    const int rank = world.membership().rank_of(worker);
-    if (world.screening() && rank != 0 && has_error(statuses[rank]))
-      log_warning("{} cannot write its part of the checkpoint", world.screening()->site_of(worker));
+    if (!has_part_error(outcome)) outcome = status;
   }
   outcome.checksum = local.checksum;
   outcome.keep_from = local.keep_from;
+  log_failed_sites(world, statuses);
   processes.exchange(outcome_sends, outcome_receives);
   outcome.error[sizeof(outcome.error) - 1] = '\0';  // The server is untrusted too.
   statuses.front() = outcome;
   return statuses;
+}
+
+/// Returns the iteration of the oldest among the newest `keep` checkpoints in `folder`, or 0 if there are fewer.
+int64_t oldest_kept_iteration(const std::string& folder, int64_t keep) {
+  const std::vector<std::string> committed = list_checkpoints(folder);
+  if (std::ssize(committed) < keep) return 0;
+  return iteration_of(committed[committed.size() - static_cast<size_t>(keep)]);
+}
+
+/// Calls write_part(), and returns its checksum or its error.
+PartStatus try_write_part(const std::string& path, World& world, const std::string& fingerprint) {
+  PartStatus status;
+  try {
+    status.checksum = write_part(path, world, fingerprint);
+  } catch (const Error& error) {
+    status.has_diverged = dynamic_cast<const Diverged*>(&error) != nullptr;
+    // A site leaves on its own I/O error, and the run continues without it.
+    const bool is_site = world.processes().is_logging_rank();  // Besides rank 0, only sites log for themselves.
+    if (is_site && !status.has_diverged)
+      fail(error.code(), "{}; this site is leaving the run, and can rejoin it later", error.what());
+    std::string(error.what()).copy(status.error, sizeof(status.error) - 1);
+  }
+  return status;
+}
+
+/// Lists the file, the checksum and the workers of each rank, for the main file `path`. Rank 0 has the file "".
+nlohmann::json index_of_parts(const std::string& path, const World& world, const std::vector<PartStatus>& statuses) {
+  std::map<int, std::vector<int64_t>> workers_by_rank;
+  for (const int64_t worker : world.membership().owners())
+    workers_by_rank[world.membership().rank_of(worker)].push_back(worker);
+  const int processes = world.processes().size();
+  nlohmann::json parts = nlohmann::json::array();
+  for (const auto& [rank, workers] : workers_by_rank)
+    parts.push_back({{"file", rank == 0 ? "" : fs::path(part_path(path, rank, processes)).filename().string()},
+                     {"checksum", checksum_text(statuses[rank].checksum)},
+                     {"workers", workers}});
+  return parts;
 }
 
 /// Writes the parts of all ranks except rank 0, whose workers are in the main file. Returns the main file's index of
@@ -155,46 +200,27 @@ nlohmann::json write_parts(const std::string& path, World& world, const std::str
   Communicator& processes = world.processes();
   const std::string own_part = part_path(path, processes.rank(), processes.size());
   PartStatus status;
-  if (world.is_server()) {
-    // The new checkpoint is not committed yet, so it does not count towards `keep`.
-    const std::vector<std::string> committed = list_checkpoints(fs::path(path).parent_path().string());
-    if (std::ssize(committed) >= keep)
-      status.keep_from = iteration_of(committed[committed.size() - static_cast<size_t>(keep)]);
-  }
+  // The new checkpoint is not committed yet, so it does not count towards `keep`.
+  if (world.is_server()) status.keep_from = oldest_kept_iteration(fs::path(path).parent_path().string(), keep);
   processes.barrier();  // Rank 0 must have finished its previous cleanup, which removes partial files.
-  std::error_code ignored;
+
   // If the part exists, an earlier checkpoint of this iteration lists it, so it must not be removed after an error.
+  std::error_code ignored;
   const bool is_new = !fs::exists(own_part, ignored);
-  if (!world.is_server() && !world.membership().local_workers().empty()) {
-    try {
-      status.checksum = write_part(own_part, world, fingerprint);
-    } catch (const Error& error) {
-      status.has_diverged = dynamic_cast<const Diverged*>(&error) != nullptr;
-      // A site (which logs for itself) leaves on its own I/O error, and the run continues without it.
-      if (processes.is_logging_rank() && !status.has_diverged)
-        fail(error.code(), "{}; this site is leaving the run, and can rejoin it later", error.what());
-      std::string(error.what()).copy(status.error, sizeof(status.error) - 1);
-    }
-  }
+  const bool has_part = !world.is_server() && !world.membership().local_workers().empty();
+  if (has_part) status = try_write_part(own_part, world, fingerprint);
+
   // If rank 0 fails before it answers, the part is kept, because the checkpoint may have been committed.
   const std::vector<PartStatus> statuses = exchange_status(world, status);
-  if (*statuses.front().error) {
+  const PartStatus& outcome = statuses.front();
+  if (has_part_error(outcome)) {
     if (!world.is_server() && is_new) fs::remove(own_part, ignored);
     processes.barrier();  // Rank 0 must not end the run before every rank has cleaned up.
-    if (std::ranges::any_of(statuses, &PartStatus::has_diverged)) throw Diverged("{}", statuses.front().error);
-    fail(ErrorCode::kRun, "{}", statuses.front().error);
+    if (std::ranges::any_of(statuses, &PartStatus::has_diverged)) throw Diverged("{}", outcome.error);
+    fail(ErrorCode::kRun, "{}", outcome.error);
   }
-  if (!world.is_server()) prune_parts(own_part, statuses.front().keep_from, keep);
-
-  std::map<int, std::vector<int64_t>> workers_by_rank;
-  for (const int64_t worker : world.membership().owners())
-    workers_by_rank[world.membership().rank_of(worker)].push_back(worker);
-  nlohmann::json parts = nlohmann::json::array();
-  for (const auto& [rank, workers] : workers_by_rank)
-    parts.push_back({{"file", rank == 0 ? "" : fs::path(part_path(path, rank, processes.size())).filename().string()},
-                     {"checksum", checksum_text(statuses[rank].checksum)},
-                     {"workers", workers}});
-  return parts;
+  if (!world.is_server()) prune_parts(own_part, outcome.keep_from, keep);
+  return index_of_parts(path, world, statuses);
 }
 
 }  // namespace

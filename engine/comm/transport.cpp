@@ -166,6 +166,32 @@ void check_collectives(Transport& transport) {
   });
 }
 
+/// Holds whether this rank can use NCCL and, if so, the plugin for it.
+struct LocalNccl {
+  NcclStatus status;
+  const TransportPlugin* plugin = nullptr;
+};
+
+/// Loads the NCCL plugin for `device`, whose stream is `queue` if it is a GPU.
+LocalNccl probe_nccl(Device& device, const std::optional<NativeQueue>& queue) {
+  const std::string device_name = device.name();
+  if (!queue) return {NcclStatus{false, fmt::format("runs on the device \"{}\" and NCCL needs a GPU", device_name)}};
+
+  // The device "cuda-X" uses the plugin "nccl-X".
+  const size_t prefix = std::string_view("cuda").size();
+  const std::string plugin_name = "nccl" + device_name.substr(prefix, device_name.find(':') - prefix);
+  std::string reason;
+  const auto* const plugin =
+      static_cast<const TransportPlugin*>(open_plugin(plugin_name, kTransportPluginEntry, reason));
+  if (!plugin) return {NcclStatus{false, "cannot use NCCL: " + reason}};
+  try {
+    const std::string gpu = plugin->gpu_id(queue->index);
+    return {NcclStatus{true, gpu}, plugin};
+  } catch (const Error& error) {  // do not throw: the other ranks are waiting in the all-gather
+    return {NcclStatus{false, fmt::format("cannot use NCCL: {}", error.what())}};
+  }
+}
+
 }  // namespace
 
 void Transport::scatter(std::byte* buffer, std::span<const size_t> bytes) {
@@ -194,29 +220,12 @@ std::shared_ptr<Transport> host_transport(std::shared_ptr<Device> device, std::s
 std::shared_ptr<Transport> open_transport(const std::string& kind, std::shared_ptr<Device> device,
                                           std::shared_ptr<Communicator> processes, double timeout) {
   if (kind == "host" || (kind == "auto" && processes->size() == 1)) return host_transport(device, processes);
-  // Find out whether this rank can use NCCL.
   const std::optional<NativeQueue> queue = native_queue(*device);
-  const TransportPlugin* plugin = nullptr;
-  NcclStatus status{};
-  if (!queue) {
-    status.text = fmt::format("runs on the device \"{}\" and NCCL needs a GPU", device->name());
-  } else {  // the device "cuda-X" uses the plugin "nccl-X"
-    const std::string device_name = device->name();
-    const size_t prefix = std::string_view("cuda").size();
-    const std::string plugin_name = "nccl" + device_name.substr(prefix, device_name.find(':') - prefix);
-    std::string reason;
-    plugin = static_cast<const TransportPlugin*>(open_plugin(plugin_name, kTransportPluginEntry, reason));
-    try {
-      status =
-          plugin ? NcclStatus{true, plugin->gpu_id(queue->index)} : NcclStatus{false, "cannot use NCCL: " + reason};
-    } catch (const Error& error) {  // do not throw: the other ranks are waiting in the all-gather
-      status = {false, fmt::format("cannot use NCCL: {}", error.what())};
-    }
-  }
+  const LocalNccl local = probe_nccl(*device, queue);
   // Use NCCL only if all ranks can. Otherwise fall back to host memory, unless NCCL was requested.
-  const std::string obstacle = nccl_obstacle(all_gather_statuses(*processes, status));
+  const std::string obstacle = nccl_obstacle(all_gather_statuses(*processes, local.status));
   if (obstacle.empty() && processes->size() > 1) {
-    const std::shared_ptr<Transport> nccl = plugin->open(device, processes, *queue, timeout);
+    const std::shared_ptr<Transport> nccl = local.plugin->open(device, processes, *queue, timeout);
     if (processes->all_reduce_max(is_self_check_enabled())) check_collectives(*nccl);
     return nccl;
   }

@@ -51,6 +51,23 @@ std::string section_of(const std::string& key) {
 
 std::string name_of(const std::string& key) { return key.substr(key.rfind('.') + 1); }
 
+/// Returns the value that `text` stands for in "key=text", for a key whose type is that of `fallback`. The text is
+/// TOML, except that a string needs no quotes. `origin` names it in syntax errors.
+json parse_assigned_text(const std::string& text, const json& fallback, const std::string& origin) {
+  const bool quoted = text.size() > 1 && text.front() == text.back() && (text[0] == '"' || text[0] == '\'');
+  if (fallback.is_string() && !quoted) return text;
+  try {
+    const json table = parse_toml("value = " + text, origin);
+    if (table.size() == 1) return table["value"];  // With a line break, the text could define further keys.
+  } catch (const Error&) {
+    const bool must_be_toml = quoted || fallback.is_array() || fallback.is_object();
+    if (must_be_toml) throw;
+    const double number = parse_double(text);  // ".5" is a number, but not valid TOML.
+    if (fallback.is_number() && !std::isnan(number)) return number;
+  }
+  return text;  // It may be a word such as auto. Otherwise the check of its type rejects it.
+}
+
 /// Holds the structs that were parsed from one Settings object. A copy starts empty.
 struct ParsedStructs {
   ParsedStructs() = default;
@@ -337,19 +354,7 @@ void Settings::set(std::string_view assignment, const std::string& origin) {
   const std::string text = trimmed(assignment.substr(equals + 1));
   if (!has(key)) return impl_->put(key, text, origin);  // Unknown or ignored.
 
-  const bool quoted = text.size() > 1 && text.front() == text.back() && (text[0] == '"' || text[0] == '\'');
-  if (impl_->find(key).fallback.is_string() && !quoted) return impl_->put(key, text, origin);
-  json value = text;  // An unquoted string, unless it parses as TOML.
-  try {
-    const json table = parse_toml("value = " + text, origin + " " + key);
-    if (table.size() == 1) value = table["value"];
-  } catch (const Error&) {
-    const json& fallback = impl_->find(key).fallback;
-    if (quoted || fallback.is_array() || fallback.is_object()) throw;
-    if (const double number = parse_double(text); fallback.is_number() && !std::isnan(number))
-      value = number;  // ".5" is not valid TOML.
-  }
-  impl_->put(key, std::move(value), origin);
+  impl_->put(key, parse_assigned_text(text, impl_->find(key).fallback, origin + " " + key), origin);
 }
 
 void Settings::set_integer(const std::string& key, int64_t value) { impl_->put(key, value, ""); }

@@ -12,6 +12,30 @@ int64_t message_bytes(int64_t floats, Precision precision = Precision::kFp32) {
   return floats * (precision == Precision::kBf16 ? 2 : 4);
 }
 
+/// Returns whether worker `i` gets a message. Via the server, even a worker that gets its own model back does.
+bool receives_model(const Mixing& matrix, int64_t i, Route route) {
+  const ops::Mix::Rows& rows = matrix.rows();
+  return route == Route::kServer ? rows.begin[i + 1] > rows.begin[i] : !matrix.identity_row(i);
+}
+
+/// Returns whether all workers that get a model from the server get the same one.
+bool server_sends_one_model(const Mixing& matrix) {
+  int64_t first = 0;
+  while (first < matrix.workers() && !receives_model(matrix, first, Route::kServer)) ++first;
+  for (int64_t i = first; i < matrix.workers(); ++i)
+    if (receives_model(matrix, i, Route::kServer) && !same_terms(matrix.rows(), first, i)) return false;
+  return true;
+}
+
+/// Returns for each worker whether it uploads its model if `matrix` is applied on the server.
+std::vector<bool> uploading_workers(const Mixing& matrix) {
+  std::vector<bool> uploads(matrix.workers(), false);
+  for (const int64_t j : matrix.rows().column) uploads[j] = true;
+  // The models of an average are uploaded even if no worker receives the result.
+  for (const int64_t j : matrix.mean().column) uploads[j] = true;
+  return uploads;
+}
+
 }  // namespace
 
 void Accounting::record_scatter(const std::vector<int64_t>& workers, const Tensor& batch, bool labeled,
@@ -65,31 +89,26 @@ void Accounting::record_mix(const Mixing& matrix, int64_t floats, Precision prec
   const ops::Mix::Rows& rows = matrix.rows();
   const int64_t bytes = message_bytes(floats, precision);
   std::vector<Transfer> sent;
-  std::vector<bool> uploads(owners.size(), false);
-  int64_t first_receiver = -1;
-  bool all_get_same_model = true;
   // Row i of the matrix lists the workers j whose models make up the new model of worker i.
   for (int64_t i = 0; i < matrix.workers(); ++i) {
-    // Via the server, even a worker that gets its own model back receives a message.
-    const bool receives = route == Route::kServer ? rows.begin[i + 1] > rows.begin[i] : !matrix.identity_row(i);
-    if (!receives) continue;
-    if (first_receiver < 0) first_receiver = i;
-    all_get_same_model = all_get_same_model && same_terms(rows, first_receiver, i);
-    for (int64_t e = rows.begin[i]; e < rows.begin[i + 1]; ++e) {
-      const int64_t j = rows.column[e];
-      if (route == Route::kPeers && j != i) sent.push_back({kind, owners[j], owners[i], bytes});
-      uploads[j] = true;
+    if (!receives_model(matrix, i, route)) continue;
+    if (route == Route::kServer) {
+      sent.push_back({kind, kServer, owners[i], bytes});
+    } else {
+      for (int64_t e = rows.begin[i]; e < rows.begin[i + 1]; ++e)
+        if (const int64_t j = rows.column[e]; j != i) sent.push_back({kind, owners[j], owners[i], bytes});
     }
-    if (route == Route::kServer) sent.push_back({kind, kServer, owners[i], bytes});
   }
-  // The models of an average are uploaded even if no worker receives the result.
-  for (const int64_t j : matrix.mean().column) uploads[j] = true;
+
   // In a swap, a model that its receiver discards has still been sent.
   for (const auto& [from, to] : matrix.overwritten()) sent.push_back({kind, owners[from], owners[to], bytes});
-  if (route == Route::kServer)
-    for (int64_t j = 0; j < std::ssize(owners); ++j)
+
+  if (route == Route::kServer) {
+    const std::vector<bool> uploads = uploading_workers(matrix);
+    for (int64_t j = 0; j < matrix.workers(); ++j)
       if (uploads[j]) sent.push_back({kind, owners[j], kServer, bytes});
-  trace_.record_send(std::move(sent), /*broadcast=*/all_get_same_model && route == Route::kServer);
+  }
+  trace_.record_send(std::move(sent), /*broadcast=*/route == Route::kServer && server_sends_one_model(matrix));
 }
 
 void Accounting::record_migration(const std::vector<int64_t>& new_owners, int64_t floats) {

@@ -148,6 +148,11 @@ Tensor upload_feedback(World& world, const Tensor& feedback, const Tensor& out, 
   return gathered;
 }
 
+/// Returns whether a row of `matrix` has no entries, so that it begins where the next one does.
+bool has_empty_row(const ops::Mix::Rows& matrix) {
+  return std::ranges::adjacent_find(matrix.begin) != matrix.begin.end();
+}
+
 }  // namespace
 
 void scatter(World& world, const Batch& batches, const std::vector<ScatterTarget>& targets,
@@ -202,7 +207,6 @@ void reduce(World& world, const Tensor& feedback, int64_t shift, float scale, co
 
   // Build a sparse matrix [batches, workers] whose row k sums the accepted feedback on batch k.
   auto matrix = std::make_shared<ops::Mix::Rows>();
-  bool has_batch_without_feedback = false;
   const double mean_weight = total / static_cast<double>(N);
   for (int64_t k = 0; k < sums.replicas; ++k) {
     matrix->begin.push_back(std::ssize(matrix->column));
@@ -211,10 +215,9 @@ void reduce(World& world, const Tensor& feedback, int64_t shift, float scale, co
       matrix->column.push_back(n);
       matrix->weight.push_back(weights.empty() ? scale : scale * static_cast<float>(weights.at(n) / mean_weight));
     }
-    if (matrix->begin.back() == std::ssize(matrix->column)) has_batch_without_feedback = true;
   }
   matrix->begin.push_back(std::ssize(matrix->column));
-  if (has_batch_without_feedback)  // aggregate() does not write the sums of empty rows, so zero them first.
+  if (has_empty_row(*matrix))  // aggregate() does not write the sum of a batch without feedback, so zero it first.
     world.device().run(ops::Fill{.replicas = sums.replicas, .count = sums.size_per_replica(), .y = sums.block()});
   aggregate(world.device(), options.aggregation, sums.size_per_replica(), gathered.block(), sums.block(), matrix);
 }

@@ -58,6 +58,52 @@ void reset_changed(BatchedModel& models, const ops::Mix::Rows& matrix, const Mem
   models.optimizer().set_step_counts(steps);
 }
 
+/// Returns the single row `mean` with only its `accepted` terms, whose weights again sum to 1.
+ops::Mix::Rows mean_of_accepted(const ops::Mix::Rows& mean, const std::vector<bool>& accepted) {
+  ops::Mix::Rows kept;
+  for (size_t e = 0; e < mean.column.size(); ++e)
+    if (accepted[e]) {
+      kept.column.push_back(mean.column[e]);
+      kept.weight.push_back(mean.weight[e]);
+    }
+  if (kept.column.size() < mean.column.size()) {
+    const float total = std::accumulate(kept.weight.begin(), kept.weight.end(), 0.f);
+    for (float& weight : kept.weight) weight /= total;
+  }
+  kept.begin = {0, std::ssize(kept.column)};
+  return kept;
+}
+
+/// Replaces the `gradients` [local workers, parameters] with their mean over all workers. Each rank sums its own
+/// workers' share of the mean, and the transport sums over the ranks. Collective.
+void all_reduce_by_transport(World& world, const ReplicaRows<float>& gradients, int64_t parameters) {
+  const int64_t workers = std::ssize(world.membership().owners());
+  const int64_t local_workers = std::ssize(world.membership().local_workers());
+  const StridedPtr<float> mean{world.router().staging<float>(parameters), parameters};
+  ops::Mix::Rows share{.begin = {0, local_workers},
+                       .column = std::vector<int64_t>(local_workers),
+                       .weight = std::vector(local_workers, 1.f / static_cast<float>(workers))};
+  std::iota(share.column.begin(), share.column.end(), 0);
+  if (local_workers > 0)
+    world.device().run(ops::Mix{parameters, gradients, mean, std::make_shared<const ops::Mix::Rows>(std::move(share))});
+  else  // A rank that runs only the server contributes zeros.
+    world.device().run(ops::Fill{.replicas = 1, .count = parameters, .y = mean});
+  world.transport().all_reduce(mean.data, parameters);
+  if (local_workers > 0)  // Copy the mean to every local replica.
+    world.device().run(ops::Mix{parameters, mean, gradients, selection(std::vector<int64_t>(local_workers, 0))});
+}
+
+/// Returns the `count` values at `original` as the server sends them in `precision`. Rounds a copy, so that the
+/// server's own model keeps its precision.
+StridedPtr<float> rounded_for_sending(World& world, float* original, int64_t count, Precision precision) {
+  const bool sends_bf16 = world.is_server() && world.is_distributed() && precision == Precision::kBf16;
+  if (!sends_bf16) return {original, count};
+  const StridedPtr<float> copy{world.router().staging<float>(count), count};
+  world.device().copy(copy.data, original, static_cast<size_t>(count) * sizeof(float));
+  world.router().round_to(precision, Router::Leg::kDownload, {.weights = {{copy, 1}, count}}, /*replicas=*/1);
+  return copy;
+}
+
 }  // namespace
 
 void exchange(World& world, BatchedModel& models, SwapKind kind, OptimizerState optimizer_state) {
@@ -103,33 +149,23 @@ void average(World& world, BatchedModel& models, const Mixing& matrix, BatchedMo
   const int64_t terms = std::ssize(senders);
   if (terms == 0) fail(ErrorCode::kUsage, "average() expected a matrix from Mixing::average(); use mix() for others");
   const ModelArrays arrays = ModelArrays::of(models, options.with_optimizer_state);
-  const ModelArrays last_average = ModelArrays::of(server, /*with_optimizer_state=*/false);
+  const ModelArrays server_arrays = ModelArrays::of(server, /*with_optimizer_state=*/false);
 
-  // Average only the models that the server accepts as valid, and renormalize their weights if it has dropped any.
+  // Average only the models that the server accepts as valid.
   Router::Models sent = world.router().of_owners(arrays, options.precision);
   const std::vector<bool> accepted = world.router().screen(sent, senders, models);
-  ops::Mix::Rows mean;
-  for (int64_t e = 0; e < terms; ++e)
-    if (accepted[e]) {
-      mean.column.push_back(senders[e]);
-      mean.weight.push_back(matrix.mean().weight[e]);
-    }
-  if (std::ssize(mean.column) < terms) {
-    const float total = std::accumulate(mean.weight.begin(), mean.weight.end(), 0.f);
-    for (float& weight : mean.weight) weight /= total;
-  }
+  ops::Mix::Rows mean = mean_of_accepted(matrix.mean(), accepted);
+
   // If all models were dropped, keep the previous average: put it, with new optimizer state, in the first sender's row.
   if (mean.column.empty()) {
-    reinitialize(models, sent.arrays, 0);
-    copy_rows(world.device(), last_average, sent.arrays, {0});
-    mean.column = {senders.front()};
-    mean.weight = {1.f};
+    reinitialize(models, sent.arrays, /*row=*/0);
+    copy_rows(world.device(), server_arrays, sent.arrays, {0});
+    mean = ops::Mix::Rows{.begin = {0, 1}, .column = {senders.front()}, .weight = {1.f}};
   }
-  mean.begin = {0, std::ssize(mean.column)};
 
   // Compute the mean on the server, store it in the server's model, and send it to the receivers.
   const Router::Models result = world.router().combine(sent, mean, {Membership::server_rank()}, options.aggregation);
-  if (world.is_server()) copy_rows(world.device(), result.arrays, last_average, {0});
+  if (world.is_server()) copy_rows(world.device(), result.arrays, server_arrays, {0});
   world.router().deliver(result, arrays, receivers);
 
   // Spectral normalization needs new singular vectors, unless the mean is just a copy of one model.
@@ -186,21 +222,7 @@ void all_reduce(World& world, BatchedModel& models) {
     world.router().mix(sent, arrays, Mixing::average(workers).shared_rows(), /*averages=*/true,
                        /*root=*/world.membership().owner_rank(0));
   } else {
-    // Each rank sums its own workers' share of the mean, and the transport sums over the ranks.
-    const int64_t local_workers = std::ssize(world.membership().local_workers());
-    const StridedPtr<float> mean{world.router().staging<float>(parameters), parameters};
-    ops::Mix::Rows share{.begin = {0, local_workers},
-                         .column = std::vector<int64_t>(local_workers),
-                         .weight = std::vector(local_workers, 1.f / static_cast<float>(workers))};
-    std::iota(share.column.begin(), share.column.end(), 0);
-    if (local_workers > 0)
-      world.device().run(
-          ops::Mix{parameters, gradients, mean, std::make_shared<const ops::Mix::Rows>(std::move(share))});
-    else
-      world.device().run(ops::Fill{.replicas = 1, .count = parameters, .y = mean});
-    world.transport().all_reduce(mean.data, parameters);
-    if (local_workers > 0)  // Copy the mean to every local replica.
-      world.device().run(ops::Mix{parameters, mean, gradients, selection(std::vector<int64_t>(local_workers, 0))});
+    all_reduce_by_transport(world, gradients, parameters);
   }
   world.accounting().record_all_reduce(parameters);
 }
@@ -217,18 +239,12 @@ void broadcast(World& world, const BatchedModel& server, BatchedModel& models, M
     const int64_t count = (from.*array).count;
     if (count == 0 || (to.*array).count == 0) continue;
     const ReplicaRows<float>& target = (to.*array).rows;
-    StridedPtr<float> source{(from.*array).rows.data, count};
-    // Round a copy to bfloat16 before sending, so that the server's own model keeps its precision.
-    if (world.is_server() && world.is_distributed() && precision == Precision::kBf16) {
-      source.data = world.router().staging<float>(count);
-      world.device().copy(source.data, (from.*array).rows.data, static_cast<size_t>(count) * sizeof(float));
-      world.router().round_to(precision, Router::Leg::kDownload, {.weights = {{source, 1}, count}}, 1);
-    }
+    const StridedPtr<float> source = rounded_for_sending(world, (from.*array).rows.data, count, precision);
     // Each rank receives the model once, into its first replica.
     MessageBatch messages = world.router().messages(precision);
     for (const int rank : receivers)
       messages.add(Membership::server_rank(), source.data, rank,
-                   rank == world.processes().rank() ? target.at(0) : nullptr, 1, count);
+                   rank == world.processes().rank() ? target.at(0) : nullptr, /*rows=*/1, count);
     messages.broadcast();
     // Fill the local replicas: on the server's rank from its model, and elsewhere from the first replica.
     const int64_t filled_replicas = world.is_server() ? 0 : 1;

@@ -19,14 +19,16 @@ GeneratorWeights receive_weights(const World& world, const BatchedModel& models,
   if (rank == Membership::server_rank()) return world.is_server() ? weights : GeneratorWeights{};
   std::vector<Communicator::Outgoing> out;
   std::vector<Communicator::Incoming> in;
+  if (world.is_server()) {
+    weights.weights.resize(static_cast<size_t>(models.network().parameters()));
+    weights.state.resize(static_cast<size_t>(models.network().state()));
+  }
   for (std::vector<float>* values : {&weights.weights, &weights.state}) {
-    if (world.is_server()) {
-      const int64_t count = values == &weights.weights ? models.network().parameters() : models.network().state();
-      values->resize(static_cast<size_t>(count));
-      in.push_back({rank, values->data(), values->size() * sizeof(float)});
-    } else if (replica) {
-      out.push_back({Membership::server_rank(), values->data(), values->size() * sizeof(float)});
-    }
+    const size_t bytes = values->size() * sizeof(float);
+    if (world.is_server())
+      in.push_back({rank, values->data(), bytes});
+    else if (replica)
+      out.push_back({Membership::server_rank(), values->data(), bytes});
   }
   world.processes().exchange(out, in);
   return world.is_server() ? weights : GeneratorWeights{};
@@ -61,7 +63,7 @@ void migrate_models(World& world, BatchedModel& models, std::vector<int64_t> new
   int64_t arriving = 0;  // number of models that this rank will hold
   for (const int64_t worker : new_owners) {
     const int rank = world.membership().rank_of(worker);
-    const Replica replica = rank == world.processes().rank() ? arriving++ : -1;
+    const Replica replica = rank == world.processes().rank() ? Replica(arriving++) : Replica();
     targets.push_back({.model = std::ssize(targets), .to = {.rank = rank, .replica = replica}});
   }
   Router::Models sent = world.router().of_owners(arrays);

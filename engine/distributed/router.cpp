@@ -9,11 +9,14 @@
 namespace agon {
 namespace {
 
+/// Tells selection() and copy_rows() to leave a row unchanged.
+constexpr int64_t kNoSourceRow = -1;
+
 /// Returns the matrix that selects the first term of each row of `matrix`.
 std::shared_ptr<const ops::Mix::Rows> first_terms(const ops::Mix::Rows& matrix) {
   std::vector<int64_t> source;
   for (int64_t i = 0; i < matrix.rows(); ++i)
-    source.push_back(matrix.begin[i] < matrix.begin[i + 1] ? matrix.column[matrix.begin[i]] : -1);
+    source.push_back(matrix.begin[i] < matrix.begin[i + 1] ? matrix.column[matrix.begin[i]] : kNoSourceRow);
   return selection(source);
 }
 
@@ -48,6 +51,51 @@ ModelArrays columns_of(ModelArrays arrays, int64_t begin, int64_t count) {
   return arrays;
 }
 
+/// Returns the number of values per model in the longest of `arrays`.
+int64_t longest_array_of(const ModelArrays& arrays) {
+  int64_t longest = 0;
+  ModelArrays::for_each([&](const auto& array) { longest = std::max(longest, array.count); }, arrays);
+  return longest;
+}
+
+/// Sorts `requests` by rank and then by model, and removes duplicates.
+template <class Request>
+void sort_requests(std::vector<Request>& requests) {
+  std::ranges::sort(requests);
+  requests.erase(std::unique(requests.begin(), requests.end()), requests.end());
+}
+
+/// Returns the row in which Router::transfer() puts `model` on `rank`: its position among that rank's `requests`, which
+/// are sorted.
+template <class Request>
+int64_t received_row(const std::vector<Request>& requests, int rank, int64_t model) {
+  const auto first_of_rank = std::ranges::lower_bound(requests, rank, {}, &Request::rank);
+  return std::ranges::lower_bound(requests, Request{rank, model}) - first_of_rank;
+}
+
+/// Returns how many columns of each of `arrays` to transfer at once for the sorted `requests`. Chunks bound the memory
+/// for the copies. Every chunk costs a round trip, so they are large.
+template <class Request>
+int64_t columns_per_transfer(const ModelArrays& arrays, const std::vector<Request>& requests) {
+  constexpr int64_t kMinChunkFloats = 1 << 18;   // per model
+  constexpr int64_t kMaxStagedFloats = 1 << 24;  // per rank
+  int64_t max_models_per_rank = 1;
+  for (const Request& request : requests)
+    max_models_per_rank = std::max(max_models_per_rank, received_row(requests, request.rank, request.model) + 1);
+  int64_t array_count = 0;
+  ModelArrays::for_each([&](const auto&) { ++array_count; }, arrays);
+  return std::max(kMinChunkFloats, kMaxStagedFloats / max_models_per_rank) / array_count;
+}
+
+/// Appends row `i` of `from` to the matrix `to`.
+void append_matrix_row(ops::Mix::Rows& to, const ops::Mix::Rows& from, int64_t i) {
+  for (int64_t e = from.begin[i]; e < from.begin[i + 1]; ++e) {
+    to.column.push_back(from.column[e]);
+    to.weight.push_back(from.weight[e]);
+  }
+  to.begin.push_back(std::ssize(to.column));
+}
+
 }  // namespace
 
 ModelArrays ModelArrays::of(const BatchedModel& models, bool with_optimizer_state, bool with_rates) {
@@ -74,7 +122,7 @@ void copy_rows(Device& device, const ModelArrays& from, const ModelArrays& to, c
 void reinitialize(const BatchedModel& models, const ModelArrays& arrays, int64_t row) {
   const BatchedModel fresh(models.shared_device(), models.shared_network(),
                            {.optimizer = models.optimizer().options(), .trains = models.trains()});
-  std::vector<int64_t> source(row, -1);  // -1 leaves the rows before `row` unchanged
+  std::vector<int64_t> source(row, kNoSourceRow);
   source.push_back(0);
   copy_rows(models.device(), ModelArrays::of(fresh, /*with_optimizer_state=*/true, /*with_rates=*/true), arrays,
             source);
@@ -189,59 +237,39 @@ void Router::move_to_server(Models& models, const std::vector<int64_t>& senders)
 
 Router::Models Router::combine(const Models& models, const ops::Mix::Rows& matrix, const std::vector<int>& ranks,
                                const Aggregation& aggregation) {
-  // List which rank needs which model for its sums: sorted by rank, and without duplicates.
+  // List which rank needs which model for its sums.
   std::vector<Request> requests;
   for (int64_t i = 0; i < matrix.rows(); ++i)
     for (int64_t e = matrix.begin[i]; e < matrix.begin[i + 1]; ++e) requests.push_back({ranks[i], matrix.column[e]});
-  std::ranges::sort(requests);
-  requests.erase(std::unique(requests.begin(), requests.end()), requests.end());
-  const auto index_of = [&](Request request) { return std::ranges::lower_bound(requests, request) - requests.begin(); };
-  const auto first_request_of = [&](int requester) { return index_of({.rank = requester, .model = 0}); };
+  sort_requests(requests);
   const bool needs_transfer =
       std::ranges::any_of(requests, [&](Request request) { return models.at.at(request.model).rank != request.rank; });
 
-  // Extract the rows that this rank computes. Their columns refer to the copies that transfer() returns or, if no model
-  // has to change ranks, to the local replicas.
+  // Extract the rows that this rank computes, and note where each sum will be.
   Models sums{.precision = models.precision, .is_copy = true};
   const auto local_matrix = std::make_shared<ops::Mix::Rows>(ops::Mix::Rows{.begin = {0}});
   for (int64_t i = 0; i < matrix.rows(); ++i) {
-    sums.at.push_back({.rank = ranks[i], .replica = ranks[i] == rank() ? local_matrix->rows() : -1});
-    if (ranks[i] != rank()) continue;
-    for (int64_t e = matrix.begin[i]; e < matrix.begin[i + 1]; ++e) {
-      const int64_t model = matrix.column[e];
-      const int64_t local_row =
-          needs_transfer ? index_of({rank(), model}) - first_request_of(rank()) : models.at[model].replica.index();
-      local_matrix->column.push_back(local_row);
-      local_matrix->weight.push_back(matrix.weight[e]);
-    }
-    local_matrix->begin.push_back(std::ssize(local_matrix->column));
+    const bool is_local = ranks[i] == rank();
+    sums.at.push_back({.rank = ranks[i], .replica = is_local ? Replica(local_matrix->rows()) : Replica()});
+    if (is_local) append_matrix_row(*local_matrix, matrix, i);
   }
   sums.arrays = allocate(sums_, models.arrays, local_matrix->rows());
 
-  // Models travel in chunks of columns, which bounds the memory for the copies. Every chunk costs a round trip, so the
-  // chunks are large. Robust rules are not chunked, because Krum compares whole arrays.
-  int64_t longest_array = 0;
-  int64_t array_count = 0;
-  ModelArrays::for_each(
-      [&](const auto& array) {
-        longest_array = std::max(longest_array, array.count);
-        ++array_count;
-      },
-      models.arrays);
-  int64_t max_models_per_rank = 1;
-  for (const int to : ranks)
-    max_models_per_rank = std::max<int64_t>(max_models_per_rank, first_request_of(to + 1) - first_request_of(to));
-  constexpr int64_t kMinChunkFloats = 1 << 18;   // per model
-  constexpr int64_t kMaxStagedFloats = 1 << 24;  // per rank
+  // Renumber the columns from models to rows in this rank's memory: the received copies, or else the local replicas.
+  for (int64_t& column : local_matrix->column)
+    column = needs_transfer ? received_row(requests, rank(), column) : models.at[column].replica.index();
+
+  // Fetch and sum the models chunk by chunk. Robust rules are not chunked, because Krum compares whole arrays.
+  const int64_t columns = longest_array_of(models.arrays);
   const bool is_chunked = needs_transfer && aggregation.rule == Aggregation::Rule::kMean;
-  const int64_t chunk =
-      is_chunked ? std::max(kMinChunkFloats, kMaxStagedFloats / max_models_per_rank) / array_count : longest_array;
-  for (int64_t begin = 0; begin < longest_array; begin += chunk) {
+  const int64_t chunk = is_chunked ? columns_per_transfer(models.arrays, requests) : columns;
+  for (int64_t begin = 0; begin < columns; begin += chunk) {
     ModelArrays terms = columns_of(models.arrays, begin, chunk);
     if (needs_transfer) terms = transfer(terms, models.at, requests, staging_, models.precision);
-    if (local_matrix->rows() > 0)
-      multiply(world_.device(), local_matrix, first_rows(terms, std::ranges::max(local_matrix->column) + 1),
-               columns_of(sums.arrays, begin, chunk), aggregation);
+    if (local_matrix->rows() == 0) continue;  // This rank only sends.
+    const int64_t rows_read = std::ranges::max(local_matrix->column) + 1;
+    multiply(world_.device(), local_matrix, first_rows(terms, rows_read), columns_of(sums.arrays, begin, chunk),
+             aggregation);
   }
   round_to(models.precision, Leg::kDownload, sums.arrays, local_matrix->rows());
   return sums;
@@ -255,29 +283,24 @@ void Router::deliver(const Models& models, const ModelArrays& to, const std::vec
     if (from.rank != target.to.rank) return true;
     return !models.is_copy && from.replica != target.to.replica;
   };
-  std::map<Request, int64_t> pending_row;  // the row in `pending` for this rank's requests, and -1 for the others
-  for (const Target& target : targets)
-    if (needs_buffering(target)) pending_row[{target.to.rank, target.model}] = -1;
   std::vector<Request> requests;
-  int64_t next_row = 0;
-  for (auto& [request, row] : pending_row) {
-    requests.push_back(request);
-    if (request.rank == rank()) row = next_row++;
-  }
+  for (const Target& target : targets)
+    if (needs_buffering(target)) requests.push_back({target.to.rank, target.model});
+  sort_requests(requests);
   const ModelArrays pending = transfer(models.arrays, models.at, requests, pending_, models.precision);
   if (atomic) world_.processes().barrier();
 
-  // Then overwrite the local replicas. These lists give the source row for each replica of `to`, or -1 for none.
+  // Then overwrite the local replicas. These lists give the source row for each replica of `to`.
   std::vector<int64_t> from_pending;
   std::vector<int64_t> from_copies;
   const auto assign = [](std::vector<int64_t>& source, Replica replica, int64_t row) {
-    if (std::ssize(source) <= replica.index()) source.resize(replica.index() + 1, -1);
+    if (std::ssize(source) <= replica.index()) source.resize(replica.index() + 1, kNoSourceRow);
     source[replica.index()] = row;
   };
   for (const Target& target : targets) {
     if (target.to.rank != rank()) continue;
     if (needs_buffering(target))
-      assign(from_pending, target.to.replica, pending_row.at({rank(), target.model}));
+      assign(from_pending, target.to.replica, received_row(requests, rank(), target.model));
     else if (models.is_copy)
       assign(from_copies, target.to.replica, models.at[target.model].replica.index());
   }
@@ -291,32 +314,31 @@ void Router::mix(const Models& models, const ModelArrays& to, const std::shared_
     multiply(world_.device(), matrix, to, to);
     return round_to(models.precision, Leg::kDownload, to, matrix->rows());
   }
-  // Plan the distinct sums, the rank that computes each, and which sum (or copied model) each worker receives.
+  const auto keeps_model = [&](int64_t i) { return keeps_row(*matrix, i, /*in_place=*/!models.is_copy); };
+  const auto receiver_of = [&](int64_t i) { return location_of(world_.membership().owners().at(i)); };
+  std::vector<Target> targets;
+  if (!averages) {  // Each worker receives the only model in its row.
+    for (int64_t i = 0; i < matrix->rows(); ++i)
+      if (!keeps_model(i)) targets.push_back({.model = matrix->column[matrix->begin[i]], .to = receiver_of(i)});
+    return deliver(models, to, targets);
+  }
+
+  // Plan the distinct sums, the rank that computes each, and which sum each worker receives.
   ops::Mix::Rows sums{.begin = {0}};
   std::vector<int> summing_ranks;
-  std::vector<Target> targets;
-  int64_t previous_row = -1;
+  int64_t previous_row = 0;  // the row of the last of `targets`
   for (int64_t i = 0; i < matrix->rows(); ++i) {
-    if (keeps_row(*matrix, i, /*in_place=*/!models.is_copy)) continue;
-    const Location receiver = location_of(world_.membership().owners().at(i));
-    if (averages) {
-      const bool reuses_previous_sum = root && previous_row >= 0 && same_terms(*matrix, previous_row, i);
-      if (!reuses_previous_sum) {
-        for (int64_t e = matrix->begin[i]; e < matrix->begin[i + 1]; ++e) {
-          sums.column.push_back(matrix->column[e]);
-          sums.weight.push_back(matrix->weight[e]);
-        }
-        sums.begin.push_back(std::ssize(sums.column));
-        summing_ranks.push_back(models.is_copy ? Membership::server_rank() : root.value_or(receiver.rank));
-      }
-      targets.push_back({.model = sums.rows() - 1, .to = receiver});
-    } else {
-      const int64_t copied_model = matrix->column[matrix->begin[i]];  // the only term of row i
-      targets.push_back({.model = copied_model, .to = receiver});
+    if (keeps_model(i)) continue;
+    const Location receiver = receiver_of(i);
+    const bool reuses_previous_sum = root && !targets.empty() && same_terms(*matrix, previous_row, i);
+    if (!reuses_previous_sum) {
+      append_matrix_row(sums, *matrix, i);
+      summing_ranks.push_back(models.is_copy ? Membership::server_rank() : root.value_or(receiver.rank));
     }
+    targets.push_back({.model = sums.rows() - 1, .to = receiver});
     previous_row = i;
   }
-  deliver(averages ? combine(models, sums, summing_ranks) : models, to, targets);
+  deliver(combine(models, sums, summing_ranks), to, targets);
 }
 
 }  // namespace agon

@@ -79,6 +79,45 @@ std::vector<int64_t> all_of_them(const Router::Models& models) {
   return indices;
 }
 
+/// Returns the models that occur in the rows `receivers` of `matrix`, each once, in the order of their first
+/// occurrence.
+std::vector<int64_t> senders_to(const std::vector<int64_t>& receivers, const Mixing& matrix) {
+  const ops::Mix::Rows& rows = matrix.rows();
+  std::vector<int64_t> senders;
+  std::vector<bool> is_listed(matrix.workers(), false);
+  for (const int64_t i : receivers)
+    for (int64_t e = rows.begin[i]; e < rows.begin[i + 1]; ++e) {
+      const int64_t sender = rows.column[e];
+      if (!is_listed[sender]) senders.push_back(sender);
+      is_listed[sender] = true;
+    }
+  return senders;
+}
+
+/// Returns whether row `i` has a model of another worker that was not dropped.
+bool has_valid_peer(const ops::Mix::Rows& rows, int64_t i, const std::vector<bool>& is_dropped) {
+  for (int64_t e = rows.begin[i]; e < rows.begin[i + 1]; ++e)
+    if (rows.column[e] != i && !is_dropped[rows.column[e]]) return true;
+  return false;
+}
+
+/// Makes row `i` of `kept` a copy of that of `rows` without the dropped models, rescaled to its original sum. Call it
+/// with ascending `i`; the rows that are skipped stay empty.
+void copy_valid_terms(ops::Mix::Rows& kept, const ops::Mix::Rows& rows, int64_t i,
+                      const std::vector<bool>& is_dropped) {
+  kept.begin.resize(i + 1, std::ssize(kept.column));
+  float total = 0;
+  float remaining = 0;
+  for (int64_t e = rows.begin[i]; e < rows.begin[i + 1]; ++e) {
+    total += rows.weight[e];
+    if (is_dropped[rows.column[e]]) continue;
+    remaining += rows.weight[e];
+    kept.column.push_back(rows.column[e]);
+    kept.weight.push_back(rows.weight[e]);
+  }
+  for (float& weight : std::span(kept.weight).subspan(kept.begin[i])) weight *= total / remaining;
+}
+
 }  // namespace
 
 void Screening::record_drop(int64_t worker, const std::string& subject) {
@@ -140,49 +179,24 @@ std::shared_ptr<const ops::Mix::Rows> Router::screen_mixing(Models& models, cons
   const ops::Mix::Rows& rows = matrix.rows();
   // Find the workers whose model changes, and the models that they need, and let the server check those.
   std::vector<int64_t> receivers;
-  std::vector<int64_t> senders;
-  std::vector<int64_t> sender_index(models.at.size(), -1);  // by model, its index in `senders`
-  for (int64_t i = 0; i < matrix.workers(); ++i) {
-    if (matrix.identity_row(i)) continue;
-    receivers.push_back(i);
-    for (int64_t e = rows.begin[i]; e < rows.begin[i + 1]; ++e)
-      if (const int64_t j = rows.column[e]; sender_index[j] < 0) {
-        sender_index[j] = std::ssize(senders);
-        senders.push_back(j);
-      }
-  }
+  for (int64_t i = 0; i < matrix.workers(); ++i)
+    if (!matrix.identity_row(i)) receivers.push_back(i);
   if (receivers.empty()) return matrix.shared_rows();
+  const std::vector<int64_t> senders = senders_to(receivers, matrix);
   const std::vector<bool> accepted = screen(models, senders, like);
-  const auto is_dropped = [&](int64_t j) { return !accepted[sender_index[j]]; };
+  std::vector<bool> is_dropped(matrix.workers(), false);
+  for (size_t s = 0; s < senders.size(); ++s) is_dropped[senders[s]] = !accepted[s];
 
   // Only the server knows what it has dropped, so it tells all ranks which receivers still get another worker's model.
   std::vector<uint8_t> gets_model(receivers.size(), false);
   if (world_.is_server())
-    for (size_t r = 0; r < receivers.size(); ++r) {
-      const int64_t i = receivers[r];
-      for (int64_t e = rows.begin[i]; e < rows.begin[i + 1]; ++e)
-        if (rows.column[e] != i && !is_dropped(rows.column[e])) gets_model[r] = true;
-    }
+    for (size_t r = 0; r < receivers.size(); ++r) gets_model[r] = has_valid_peer(rows, receivers[r], is_dropped);
   world_.processes().broadcast(gets_model.data(), gets_model.size());
 
-  // Copy the rows of those receivers without the dropped terms, and rescale each row to its original sum.
   ops::Mix::Rows kept;
-  for (size_t r = 0; r < receivers.size(); ++r) {
-    if (!gets_model[r]) continue;
-    const int64_t i = receivers[r];
-    kept.begin.resize(i + 1, std::ssize(kept.column));  // The rows that were skipped stay empty.
-    float total = 0;
-    float remaining = 0;
-    for (int64_t e = rows.begin[i]; e < rows.begin[i + 1]; ++e) {
-      total += rows.weight[e];
-      if (is_dropped(rows.column[e])) continue;
-      remaining += rows.weight[e];
-      kept.column.push_back(rows.column[e]);
-      kept.weight.push_back(rows.weight[e]);
-    }
-    for (float& weight : std::span(kept.weight).subspan(kept.begin[i])) weight *= total / remaining;
-  }
-  kept.begin.resize(matrix.workers() + 1, std::ssize(kept.column));
+  for (size_t r = 0; r < receivers.size(); ++r)
+    if (gets_model[r]) copy_valid_terms(kept, rows, receivers[r], is_dropped);
+  kept.begin.resize(matrix.workers() + 1, std::ssize(kept.column));  // The remaining rows are empty.
   return std::make_shared<const ops::Mix::Rows>(std::move(kept));
 }
 

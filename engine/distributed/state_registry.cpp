@@ -23,6 +23,21 @@ void erase_replica(BatchedModel& model, int64_t replica) {
   model.set_replicas(last);
 }
 
+/// Makes room for a new replica at index `replica`, by shifting the later ones up.
+void insert_replica(BatchedModel& model, int64_t replica) {
+  model.set_replicas(model.replicas() + 1);
+  for (int64_t r = model.replicas() - 1; r > replica; --r) model.copy_replica(r - 1, r);
+}
+
+/// Returns the traffic of copying `model`, with its optimizer state, from the worker `from` to the worker `to`.
+Transfer transfer_of_copy(const BatchedModel& model, int64_t from, int64_t to) {
+  MessageKind kind = MessageKind::kDiscriminators;
+  if (model.network().name() == "generator") kind = MessageKind::kGenerators;
+  if (model.network().name() == "teacher") kind = MessageKind::kTeachers;
+  const int64_t bytes = model.model_floats(/*with_optimizer_state=*/true) * static_cast<int64_t>(sizeof(float));
+  return {kind, from, to, bytes};
+}
+
 }  // namespace
 
 struct StateRegistry::Entry {
@@ -260,7 +275,7 @@ void StateRegistry::realign_rows(const std::vector<int64_t>& local_before) {
 void StateRegistry::remove_worker(int64_t worker) {
   std::vector<int64_t> alive = world_.membership().alive();
   std::erase(alive, worker);
-  if (alive.empty()) return world_.set_alive({});
+  if (alive.empty()) return world_.set_alive({});  // The last worker's models are kept for inspection.
   if (world_.membership().owners() == std::vector<int64_t>{worker})
     fail(ErrorCode::kRun,
          "the last discriminator was lost when worker {} failed; resume the run from its last checkpoint", worker);
@@ -268,43 +283,42 @@ void StateRegistry::remove_worker(int64_t worker) {
     for (const auto& [name, model] : models()) {
       if (!model->on_server()) erase_replica(*model, failed.index());
     }
-  const std::vector<int64_t> local = world_.membership().local_workers();
+  const std::vector<int64_t> local_before = world_.membership().local_workers();
   world_.set_alive(std::move(alive));
-  realign_rows(local);
+  realign_rows(local_before);
 }
 
 void StateRegistry::add_worker(int64_t worker, int64_t source) {
   std::vector<int64_t> alive = world_.membership().alive();
   alive.insert(std::lower_bound(alive.begin(), alive.end(), worker), worker);
-  const std::vector<int64_t> local = world_.membership().local_workers();
+  // Replicas are sorted by worker, so on its own rank the new worker shifts the later ones up, perhaps the source too.
+  const std::vector<int64_t> local_before = world_.membership().local_workers();
   const bool is_local = world_.membership().rank_of(worker) == world_.processes().rank();
-  const Replica new_replica{is_local ? std::lower_bound(local.begin(), local.end(), worker) - local.begin() : -1};
+  const int64_t position = std::ranges::lower_bound(local_before, worker) - local_before.begin();
+  const Replica new_replica = is_local ? Replica(position) : Replica();
+  Replica source_replica = world_.membership().replica_of(source);
+  if (is_local && source_replica && source_replica.index() >= position) source_replica = source_replica.index() + 1;
+
   std::vector<Transfer> copies;
-  std::vector<BatchedModel*> resized;
-  for (const auto& [name, model] : models()) {
-    if (model->on_server()) continue;
-    try {
-      Replica from = world_.membership().replica_of(source);
-      if (new_replica) {  // Replicas are sorted by worker, so shift the later ones up to make room.
-        resized.push_back(model);
-        model->set_replicas(model->replicas() + 1);
-        for (int64_t r = model->replicas() - 1; r > new_replica.index(); --r) model->copy_replica(r - 1, r);
-        if (from && from.index() >= new_replica.index()) from = from.index() + 1;  // the source was shifted, too
+  std::vector<BatchedModel*> grown;
+  try {
+    for (const auto& [name, model] : models()) {
+      if (model->on_server()) continue;
+      if (is_local) {
+        grown.push_back(model);
+        insert_replica(*model, position);
       }
-      copy_model(world_, *model, source, from, worker, new_replica);
-      MessageKind kind = MessageKind::kDiscriminators;
-      if (model->network().name() == "generator") kind = MessageKind::kGenerators;
-      if (model->network().name() == "teacher") kind = MessageKind::kTeachers;
-      const int64_t bytes = model->model_floats(/*with_optimizer_state=*/true) * static_cast<int64_t>(sizeof(float));
-      copies.push_back({kind, source, worker, bytes});
-    } catch (const ProcessFailure&) {  // The worker does not join after all, so remove its replicas again.
-      for (BatchedModel* grown : resized) erase_replica(*grown, new_replica.index());
-      throw;
+      copy_model(world_, *model, source, source_replica, worker, new_replica);
+      copies.push_back(transfer_of_copy(*model, source, worker));
     }
+  } catch (const ProcessFailure&) {  // The worker does not join after all, so remove its replicas again.
+    for (BatchedModel* model : grown) erase_replica(*model, position);
+    throw;
   }
+
   world_.trace().record_send(std::move(copies));
   world_.set_alive(std::move(alive));
-  realign_rows(local);
+  realign_rows(local_before);
 }
 
 void StateRegistry::migrate(BatchedModel& model, std::vector<int64_t> owners, bool with_optimizer_state) {

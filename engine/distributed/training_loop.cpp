@@ -89,7 +89,7 @@ class WorldTape final : public Tape {
     // Outside a loop, the numbers depend on the number of finished loops instead of the iteration, so that loading a
     // checkpoint does not change them.
     key.iteration = nullptr;
-    key.seed += static_cast<uint64_t>(world_.loop().loops) << 48;
+    key.seed += static_cast<uint64_t>(world_.loop().loops) << 48;  // high bits, to stay clear of other runs' seeds
     return key;
   }
 
@@ -244,6 +244,89 @@ class TrainingState {
   std::vector<ModelState> models_;
 };
 
+/// Tells rank 0 which collective a rank is about to make, and what it has computed before.
+struct CallSignature {
+  uint64_t call;     // hash of the call and the iteration
+  uint64_t history;  // hash of the workers' operations since the last check
+  char text[240];    // the call in words, for the error message
+};
+
+/// Returns the signatures of the other ranks on rank 0, indexed by rank, and nothing elsewhere. Collective.
+std::vector<CallSignature> gather_signatures(const World& world, const CallSignature& local) {
+  std::vector<CallSignature> by_rank(world.is_server() ? world.processes().size() : 0);
+  std::vector<Communicator::Incoming> in;
+  for (int rank = 1; rank < std::ssize(by_rank); ++rank) in.push_back({rank, &by_rank[rank], sizeof(CallSignature)});
+  std::vector<Communicator::Outgoing> out;
+  if (!world.is_server()) out.push_back({.to = 0, .data = &local, .bytes = sizeof(local)});
+  world.processes().exchange(out, in);
+  return by_rank;
+}
+
+/// Throws Error(kUsage) unless all other ranks have the signature `root` of rank 0, which is at the call `text`.
+void check_signatures_match(const std::vector<CallSignature>& by_rank, const CallSignature& root,
+                            const std::string& text) {
+  constexpr const char* kAdvice =
+      "Every process must make the same calls with the same arguments, outside any `if (world.is_server())`";
+  for (size_t rank = 1; rank < by_rank.size(); ++rank) {
+    const CallSignature& other = by_rank[rank];
+    if (other.call != root.call)
+      fail(ErrorCode::kUsage, "rank 0 is at {}, but rank {} is at {}. {}", text, rank,
+           std::string(other.text, strnlen(other.text, sizeof(other.text))), kAdvice);
+    if (other.history != root.history)
+      fail(ErrorCode::kUsage,
+           "ranks 0 and {} have used different operations, shapes or constants on the workers before {}. {}", rank,
+           text, kAdvice);
+  }
+}
+
+/// Returns the low 32 bits of a checksum, which is short enough for messages.
+uint64_t short_checksum(const void* data, size_t bytes) { return checksum64(data, bytes) & 0xffffffff; }
+
+/// Returns a hash of the options that must be equal on all ranks.
+uint64_t hash_model_options(const ModelOptions& options) {
+  const auto as_doubles = [](auto... values) { return std::array{static_cast<double>(values)...}; };
+  const OptimizerOptions& optim = options.optimizer;
+  const auto numbers = as_doubles(optim.kind, optim.learning_rate, optim.beta1, optim.beta2, optim.epsilon,
+                                  optim.momentum, optim.weight_clip, optim.weight_decay, optim.decoupled_weight_decay,
+                                  optim.schedule.kind, optim.schedule.iterations, optim.schedule.burn_in.iterations,
+                                  options.init, options.shared_init, options.precision, options.trains);
+  return short_checksum(numbers.data(), numbers.size() * sizeof(double));
+}
+
+/// Registers what checkpoints must hold about `model` besides its replicas.
+void register_host_state(StateRegistry& state, const std::string& name, const Model& model,
+                         const LrSchedule& schedule) {
+  state.add("mode of the " + name, model.impl().training);
+  state.add("stale buffers of the " + name, model.impl().has_stale_buffers);
+  if (!schedule.varies()) return;  // Without a schedule, the saved learning rates already equal the peak rate.
+  Optimizer* const optimizer = &model.batched().optimizer();
+  state.add(
+      "peak learning rate of the " + name, [optimizer] { return optimizer->options().learning_rate; },
+      [optimizer](const UntrustedJson& saved) { optimizer->set_peak_rate(saved.number(0, 1e30)); });
+}
+
+/// Sorts `workers` into the order of Membership::owners(). Throws Error(kUsage) unless they are distinct, and each
+/// holds a model.
+void sort_and_check_workers(std::vector<int64_t>& workers, const Membership& membership) {
+  // After sorting, a worker without a model (index -1) comes first, and duplicates are adjacent.
+  std::ranges::sort(workers, {}, [&](int64_t worker) { return membership.owner_index(worker); });
+  const bool has_worker_without_model = !workers.empty() && membership.owner_index(workers[0]) < 0;
+  const bool has_duplicates = std::ranges::adjacent_find(workers) != workers.end();
+  if (has_worker_without_model || has_duplicates)
+    fail(ErrorCode::kUsage, "on() expected distinct ones of the workers [{}], got [{}]",
+         fmt::join(membership.owners(), ", "), fmt::join(workers, ", "));
+}
+
+/// Throws Error(kUsage) if a model of the workers has gradients that no step() has applied. They cover only the workers
+/// that were active, so they must not enter or leave World::on().
+void check_no_worker_gradients(const TrainingLoop& loop) {
+  for (const Model& model : loop.models)
+    if (model.impl().has_gradients && !model.batched().on_server())
+      fail(ErrorCode::kUsage,
+           "the {} has gradients from backward() at the border of world.on(); step() it on the same side",
+           model.impl().name());
+}
+
 }  // namespace
 
 TrainingLoop::TrainingLoop(World& world)
@@ -262,41 +345,19 @@ void TrainingLoop::check_agreement(const std::string& call) {
          "{} is collective, so it cannot be in a program's constructor; move it to iterate(), under `if "
          "(world.iteration() == 1)`",
          call);
-  if (!world.device().holds_data()) add_to_digest(calls, call);
-  if (!is_own || !world.is_distributed()) return;
+  const bool is_dry_run = !world.device().holds_data();
+  if (is_dry_run) add_to_digest(calls, call);
+  const bool has_trainer = !is_own;  // A Trainer's ranks may not trust each other, so they are not compared.
+  if (has_trainer || !world.is_distributed()) return;
 
-  // Every rank sends rank 0 a signature of where it is, and rank 0 compares the signatures with its own.
-  struct Signature {
-    uint64_t call;     // hash of the call and the iteration
-    uint64_t history;  // hash of the workers' operations since the last check
-    char text[240];    // the call in words, for the error message
-  };
   const std::string text = fmt::format("{} in iteration {}", call, world.iteration());
-  Signature local{.call = checksum64(text.data(), text.size()),
-                  .history = std::exchange(tape(Place::kWorkers).history, 0),
-                  .text = {}};
+  CallSignature local{.call = checksum64(text.data(), text.size()),
+                      .history = std::exchange(tape(Place::kWorkers).history, 0),
+                      .text = {}};
   text.copy(local.text, sizeof(local.text));
-  std::vector<Signature> by_rank(world.is_server() ? world.processes().size() : 0);
-  std::vector<Communicator::Incoming> in;
-  for (int rank = 1; rank < std::ssize(by_rank); ++rank) in.push_back({rank, &by_rank[rank], sizeof(Signature)});
-  std::vector<Communicator::Outgoing> out;
-  if (!world.is_server()) out.push_back({.to = 0, .data = &local, .bytes = sizeof(local)});
-  world.processes().exchange(out, in);
+  const std::vector<CallSignature> by_rank = gather_signatures(world, local);
   has_disagreed = true;  // stays set if on_root() throws
-  on_root([&] {
-    constexpr const char* kAdvice =
-        "Every process must make the same calls with the same arguments, outside any `if (world.is_server())`";
-    for (size_t rank = 1; rank < by_rank.size(); ++rank) {
-      const Signature& other = by_rank[rank];
-      if (other.call != local.call)
-        fail(ErrorCode::kUsage, "rank 0 is at {}, but rank {} is at {}. {}", text, rank,
-             std::string(other.text, strnlen(other.text, sizeof(other.text))), kAdvice);
-      if (other.history != local.history)
-        fail(ErrorCode::kUsage,
-             "ranks 0 and {} have used different operations, shapes or constants on the workers before {}. {}", rank,
-             text, kAdvice);
-    }
-  });
+  on_root([&] { check_signatures_match(by_rank, local, text); });
   has_disagreed = false;
 }
 
@@ -324,7 +385,7 @@ void TrainingLoop::preview(const std::function<void()>& body) {
   const TrainingState before(*this);
   for (const Model& model : models) model.eval();
   for (const auto& tape : tapes) tape->is_in_loop = tape->is_read_only = true;
-  std::ranges::fill(positions, 0);
+  std::ranges::fill(positions, 0);  // Rewind the data loaders, so that every preview sees the same batches.
   try {
     world.rng().with_fixed_numbers(body);
   } catch (const ProcessFailure&) {  // Training survives only this error, so only it requires restoring the state.
@@ -378,22 +439,15 @@ Model TrainingLoop::add_model(std::shared_ptr<const Network> network, ModelOptio
          network->name());
   const std::string layers = network->fingerprint() + network->layer_list();
   check_layers_once(network, layers);
-  // Declare the model with 32-bit hashes of its layers and options, by which ranks and checkpoints are compared.
-  const auto hash = [](const auto& data) {
-    return checksum64(data.data(), data.size() * sizeof(data[0])) & 0xffffffff;
-  };
-  const auto numbers = [](auto... values) { return std::array{static_cast<double>(values)...}; };
-  const OptimizerOptions& optim = options.optimizer;
-  check_options_apply(optim, network->name());
-  const auto option_values = numbers(
-      optim.kind, optim.learning_rate, optim.beta1, optim.beta2, optim.epsilon, optim.momentum, optim.weight_clip,
-      optim.weight_decay, optim.decoupled_weight_decay, optim.schedule.kind, optim.schedule.iterations,
-      optim.schedule.burn_in.iterations, options.init, options.shared_init, options.precision, options.trains);
-  register_object(fmt::format("the {} on the {} ({} parameters, layers {:08x})", network->name(),
-                              place == Place::kServer ? "server" : "workers", network->parameters(), hash(layers)),
-                  fmt::format(" with options {:08x}", hash(option_values)));
+  check_options_apply(options.optimizer, network->name());
 
-  // Create the replicas, and register what checkpoints must hold besides their weights.
+  // Declare the model with 32-bit hashes of its layers and options, by which ranks and checkpoints are compared.
+  register_object(fmt::format("the {} on the {} ({} parameters, layers {:08x})", network->name(),
+                              place == Place::kServer ? "server" : "workers", network->parameters(),
+                              short_checksum(layers.data(), layers.size())),
+                  fmt::format(" with options {:08x}", hash_model_options(options)));
+
+  // Create the replicas. Each model draws its initial weights from a random stream of its own.
   options.seed = world.rng().seed();
   options.init_stream = static_cast<uint32_t>(models.size());
   options.differentiable = true;
@@ -402,19 +456,13 @@ Model TrainingLoop::add_model(std::shared_ptr<const Network> network, ModelOptio
   if (is_own) self_check(model.batched());  // A Trainer checks all its models.
   if (place == Place::kWorkers)
     note_outgoing(fmt::format("a copy of the {} with its optimizer, to a site that rejoins", network->name()));
-  world.state().add("mode of the " + name, model.impl().training);
-  world.state().add("stale buffers of the " + name, model.impl().has_stale_buffers);
-  if (optim.schedule.varies()) {  // Without a schedule, the saved learning rates already equal the peak rate.
-    Optimizer* const optimizer = &model.batched().optimizer();
-    world.state().add(
-        "peak learning rate of the " + name, [optimizer] { return optimizer->options().learning_rate; },
-        [optimizer](const UntrustedJson& saved) { optimizer->set_peak_rate(saved.number(0, 1e30)); });
-  }
+  register_host_state(world.state(), name, model, options.optimizer.schedule);
   return model;
 }
 
 Model TrainingLoop::adopt(BatchedModel& batched) {
-  const Model& model = models.emplace_back(tapes[!batched.on_server()], batched);
+  const Place place = batched.on_server() ? Place::kServer : Place::kWorkers;
+  const Model& model = models.emplace_back(tape(place).shared_from_this(), batched);
   model.impl().number = std::ssize(models) - 1;
   return model;
 }
@@ -454,8 +502,9 @@ void TrainingLoop::begin_iteration(int64_t iteration) {
   apply_restored_positions(*this);
   if (!is_own) return;  // A Trainer does the rest itself.
 
-  constexpr int64_t kCheckPeriod = 100;  // iterations
-  if (iteration % kCheckPeriod == 1 && iteration > 1) {
+  constexpr int64_t kCheckPeriod = 100;  // iterations; the checks wait for the device and for all ranks
+  const int64_t finished = iteration - 1;
+  if (finished > 0 && finished % kCheckPeriod == 0) {
     check_agreement("next_iteration()");
     check_weights_are_finite(*this);
   }
@@ -534,23 +583,10 @@ KeySource World::worker_keys(uint32_t draw) {
 void World::on(std::vector<int64_t> workers, const std::function<void()>& body, int64_t chunk) {
   TrainingLoop& training = loop();
   if (training.tape(Place::kServer).is_suspended) fail(ErrorCode::kUsage, "world.on() cannot be nested");
-  // After sorting, a worker without a model (index -1) comes first, and duplicates are adjacent.
-  std::ranges::sort(workers, {}, [&](int64_t worker) { return membership_.owner_index(worker); });
-  const bool has_worker_without_model = !workers.empty() && membership_.owner_index(workers[0]) < 0;
-  const bool has_duplicates = std::ranges::adjacent_find(workers) != workers.end();
-  if (has_worker_without_model || has_duplicates)
-    fail(ErrorCode::kUsage, "on() expected distinct ones of the workers [{}], got [{}]",
-         fmt::join(membership_.owners(), ", "), fmt::join(workers, ", "));
+  sort_and_check_workers(workers, membership_);
   Tape& tape = training.tape(Place::kWorkers);
-  for (const int64_t worker : workers) tape.note(static_cast<double>(worker));
-  const auto check_no_gradients = [&] {
-    for (const Model& model : training.models)
-      if (model.impl().has_gradients && !model.batched().on_server())
-        fail(ErrorCode::kUsage,
-             "the {} has gradients from backward() at the border of world.on(); step() it on the same side",
-             model.impl().name());
-  };
-  check_no_gradients();
+  for (const int64_t worker : workers) tape.note(static_cast<double>(worker));  // for check_agreement()
+  check_no_worker_gradients(training);
   const ActiveWorkers active(*this, workers);
   // `body` runs once for each range of consecutive local replicas. Every call starts from the same counters, so the
   // counters end up the same on all ranks, however many calls each rank makes.
@@ -577,7 +613,7 @@ void World::on(std::vector<int64_t> workers, const std::function<void()>& body, 
     tape.enter(scope);
     const std::deque<ReplicaSlice> slices = state_->slice_models(scope.first, scope.replicas);
     body();
-    check_no_gradients();
+    check_no_worker_gradients(training);
   }
 }
 

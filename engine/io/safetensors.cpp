@@ -125,6 +125,39 @@ SafeTensor parse_tensor(const std::string& name, const json& entry, std::span<co
   return tensor;
 }
 
+/// Sorts `tensors` by their position. Throws Error(kData) unless every byte of `payload` belongs to exactly one of
+/// them, as the format requires.
+void sort_and_check_coverage(std::vector<SafeTensor>& tensors, std::span<const std::byte> payload,
+                             const std::string& path) {
+  std::sort(tensors.begin(), tensors.end(), [](const SafeTensor& a, const SafeTensor& b) {
+    return a.data != b.data ? a.data < b.data : a.bytes < b.bytes;
+  });
+  const std::byte* next = payload.data();
+  for (const SafeTensor& tensor : tensors) {
+    if (tensor.data != next)
+      fail(ErrorCode::kData, "tensor \"{}\" of {} {}: the file is corrupt", tensor.name, path,
+           tensor.data < next ? "overlaps another one" : "follows bytes that belong to no tensor");
+    next += tensor.bytes;
+  }
+  const auto used = static_cast<size_t>(next - payload.data());
+  if (used != payload.size())
+    fail(ErrorCode::kData, "expected {} tensor bytes in {}, found {}: the file is corrupt", used, path, payload.size());
+}
+
+/// Pads a `header` with spaces, so that the data after it and its 8-byte length is aligned.
+std::string padded_header(std::string header) {
+  const uint64_t data_offset = (sizeof(uint64_t) + header.size() + kAlignment - 1) / kAlignment * kAlignment;
+  header.resize(data_offset - sizeof(uint64_t), ' ');
+  return header;
+}
+
+/// Returns the offset in the file of the `placeholder` that `header` has as the value of its checksum.
+uint64_t checksum_offset(const std::string& header, const std::string& placeholder) {
+  const std::string field = fmt::format("\"{}\":\"{}\"", kChecksumKey, placeholder);
+  const uint64_t closing_quote_at = sizeof(uint64_t) + header.find(field) + field.size() - 1;
+  return closing_quote_at - placeholder.size();
+}
+
 }  // namespace
 
 namespace {
@@ -197,21 +230,7 @@ SafetensorsFile SafetensorsFile::parse(std::span<const std::byte> bytes, const s
   }
   if (file.metadata_.contains(kHeaderChecksumKey)) file.header_checksum_ = checksum_of(header);
 
-  // The format allows neither overlaps nor holes, so every byte belongs to exactly one tensor.
-  std::sort(file.tensors_.begin(), file.tensors_.end(), [](const SafeTensor& a, const SafeTensor& b) {
-    return a.data != b.data ? a.data < b.data : a.bytes < b.bytes;
-  });
-  const std::byte* next = file.payload_.data();
-  for (const SafeTensor& tensor : file.tensors_) {
-    if (tensor.data != next)
-      fail(ErrorCode::kData, "tensor \"{}\" of {} {}: the file is corrupt", tensor.name, path,
-           tensor.data < next ? "overlaps another one" : "follows bytes that belong to no tensor");
-    next += tensor.bytes;
-  }
-  const auto used = static_cast<size_t>(next - file.payload_.data());
-  if (used != file.payload_.size())
-    fail(ErrorCode::kData, "expected {} tensor bytes in {}, found {}: the file is corrupt", used, path,
-         file.payload_.size());
+  sort_and_check_coverage(file.tensors_, file.payload_, path);
   return file;
 }
 
@@ -323,15 +342,8 @@ uint64_t SafetensorsWriter::write(AtomicFile& file) const {
   }
   const auto header_text = [&] { return header.dump(-1, ' ', false, json::error_handler_t::replace); };
   header["__metadata__"][kHeaderChecksumKey] = checksum_of(parse_json(header_text()));
-  std::string text = header_text();
-  // Pad the header with spaces, so that the data after the 8-byte length and the header is aligned.
-  const uint64_t data_offset = (sizeof(uint64_t) + text.size() + kAlignment - 1) / kAlignment * kAlignment;
-  const uint64_t length = data_offset - sizeof(uint64_t);
-  text.resize(length, ' ');
-  const std::string field = fmt::format("\"{}\":\"{}\"", kChecksumKey, placeholder);
-  const uint64_t closing_quote_at = sizeof length + text.find(field) + field.size() - 1;
-  const uint64_t checksum_at = closing_quote_at - placeholder.size();
-
+  const std::string text = padded_header(header_text());
+  const uint64_t length = text.size();
   file.write(&length, sizeof length);
   file.write(text.data(), text.size());
   Checksum sum;
@@ -346,7 +358,7 @@ uint64_t SafetensorsWriter::write(AtomicFile& file) const {
       fail(ErrorCode::kRun, "tensor \"{}\" of {} has the wrong size: expected {} bytes, got {}", entry->name,
            file.path(), entry->bytes, produced);
   }
-  file.rewrite(checksum_at, checksum_text(sum.value()).data(), placeholder.size());
+  file.rewrite(checksum_offset(text, placeholder), checksum_text(sum.value()).data(), placeholder.size());
   return sum.value();
 }
 

@@ -91,6 +91,19 @@ std::string remembered_sha256(const std::string& path) {
   return hash;
 }
 
+/// Returns the HTTP headers in `text` by lowercase name, without quotes. The first value of a repeated header counts.
+std::map<std::string, std::string> parse_http_headers(const std::string& text) {
+  std::map<std::string, std::string> headers;
+  std::istringstream lines(text);
+  for (std::string line; std::getline(lines, line);)
+    if (const size_t colon = line.find(':'); colon != std::string::npos) {
+      std::string value = trimmed(line.substr(colon + 1));
+      std::erase(value, '"');
+      headers.emplace(ascii_lower(line.substr(0, colon)), value);
+    }
+  return headers;
+}
+
 /// Manages one model's folder in the cache. If a local folder has the model's name, it is used in place of the cache.
 class CachedModel {
  public:
@@ -211,38 +224,39 @@ class CachedModel {
       arguments.push_back("--progress-bar");
     else
       arguments.insert(arguments.end(), {"--silent", "--show-error", "--stderr", folder_ + "/.errors"});
+    // The token goes to curl's standard input ("@-" above), because other users can read a process's arguments.
+    const std::string token = env_var("HF_TOKEN").substr(0, 1024);
+    const std::string authorization = token.empty() ? "" : "Authorization: Bearer " + token + "\n";
+    if (spawn_curl_and_wait(arguments, authorization) != 0)
+      fail_download(shows_progress ? "curl failed" : trimmed(read_text(folder_ + "/.errors")));
+    return parse_http_headers(read_text(header_file));
+  }
+
+  /// Runs curl with `input`, which must fit into a pipe's buffer, as its standard input. Returns its wait status.
+  int spawn_curl_and_wait(std::vector<std::string>& arguments, const std::string& input) const {
     std::vector<char*> argv;
     for (std::string& argument : arguments) argv.push_back(argument.data());
     argv.push_back(nullptr);
 
-    // The token goes through a pipe, because other users can read a process's arguments.
-    const std::string token = env_var("HF_TOKEN").substr(0, 1024);
-    const std::string header = token.empty() ? "" : "Authorization: Bearer " + token + "\n";
     int ends[2];
     if (pipe2(ends, O_CLOEXEC) != 0) fail_download(std::strerror(errno));
-    int error = write(ends[1], header.data(), header.size()) < 0 ? errno : 0;
-    close(ends[1]);
+    const int read_end = ends[0];
+    const int write_end = ends[1];
+    int error = write(write_end, input.data(), input.size()) < 0 ? errno : 0;
+    close(write_end);
+
     posix_spawn_file_actions_t actions;
     posix_spawn_file_actions_init(&actions);
-    posix_spawn_file_actions_adddup2(&actions, ends[0], STDIN_FILENO);
+    posix_spawn_file_actions_adddup2(&actions, read_end, STDIN_FILENO);
     pid_t process = 0;
     if (error == 0) error = posix_spawnp(&process, "curl", &actions, nullptr, argv.data(), environ);
     posix_spawn_file_actions_destroy(&actions);
-    close(ends[0]);
+    close(read_end);
     if (error != 0) fail_download(fmt::format("cannot run curl ({}); install it", std::strerror(error)));
+
     int status = 0;
     while (waitpid(process, &status, 0) < 0 && errno == EINTR) continue;
-    if (status != 0) fail_download(shows_progress ? "curl failed" : trimmed(read_text(folder_ + "/.errors")));
-
-    std::map<std::string, std::string> headers;
-    std::istringstream lines(read_text(header_file));
-    for (std::string line; std::getline(lines, line);)
-      if (const size_t colon = line.find(':'); colon != std::string::npos) {
-        std::string value = trimmed(line.substr(colon + 1));
-        std::erase(value, '"');
-        headers.emplace(ascii_lower(line.substr(0, colon)), value);
-      }
-    return headers;
+    return status;
   }
 
   std::string name_;

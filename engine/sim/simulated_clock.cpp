@@ -26,6 +26,38 @@ struct Concurrency {
   int64_t up, down;
 };
 
+/// Returns the rate in bit/s of a broadcast in a cell, which is that of its slowest receiver.
+double cell_broadcast_rate(const LinkSimulator& network, const std::vector<const Transfer*>& messages,
+                           int64_t iteration) {
+  double slowest = 0;
+  for (const Transfer* message : messages) {
+    const double rate = network.rate(message->to, iteration, Direction::kDown, /*concurrent=*/1);
+    slowest = slowest > 0 ? std::min(slowest, rate) : rate;
+  }
+  return slowest;
+}
+
+/// Returns how long `message` is on the air in a cell: on the uplink if a worker sends it, and then on the downlink if
+/// a worker receives it. `broadcast_rate` is 0 unless the message is part of a broadcast.
+double cell_seconds(const LinkSimulator& network, const Transfer& message, int64_t iteration,
+                    const Concurrency& concurrent, double broadcast_rate) {
+  const double bits = 8.0 * static_cast<double>(message.bytes);
+  double seconds = 0;
+  if (message.from != kServer) seconds += bits / network.rate(message.from, iteration, Direction::kUp, concurrent.up);
+  if (message.to != kServer) {
+    const double rate =
+        broadcast_rate > 0 ? broadcast_rate : network.rate(message.to, iteration, Direction::kDown, concurrent.down);
+    seconds += bits / rate;
+  }
+  return seconds;
+}
+
+/// Returns how long `message` occupies the link of `participant`, who sends or receives it.
+double link_seconds(const LinkSimulator::Options& options, const Transfer& message, int64_t participant) {
+  const double bits = 8.0 * static_cast<double>(message.bytes);
+  return bits / (participant == kServer ? options.server_bandwidth : options.bandwidth);
+}
+
 }  // namespace
 
 SimulatedClock::SimulatedClock(std::shared_ptr<const LinkSimulator> network)
@@ -42,46 +74,30 @@ void SimulatedClock::advance(const Exchange& exchange, int64_t iteration) {
   // Messages occupy the links in the order in which their senders become ready.
   std::vector<const Transfer*> messages;
   for (const Transfer& message : exchange.messages) messages.push_back(&message);
-  const auto start = [&](const Transfer* message) { return times_of(message->from).ready; };
-  std::ranges::stable_sort(messages, {}, start);
-  const Concurrency concurrent(network.cell() ? exchange.messages : std::vector<Transfer>{});
-  double slowest = 0;  // bit/s of the slowest receiver of a broadcast
-  if (network.cell() && exchange.broadcast)
-    for (const Transfer* message : messages) {
-      const double rate = network.rate(message->to, iteration, Direction::kDown, 1);
-      slowest = slowest > 0 ? std::min(slowest, rate) : rate;
-    }
+  std::ranges::stable_sort(messages, {}, [&](const Transfer* message) { return times_of(message->from).ready; });
 
-  std::vector<std::pair<int64_t, double>> arrivals;
+  const Concurrency concurrent(network.cell() ? exchange.messages : std::vector<Transfer>{});
+  const double broadcast_rate =
+      network.cell() && exchange.broadcast ? cell_broadcast_rate(network, messages, iteration) : 0;
+
+  std::vector<std::pair<int64_t, double>> arrivals;  // receiver and time
   for (const Transfer* message : messages) {
     Times& from = times_of(message->from);
     Times& to = times_of(message->to);
-    const double bits = 8.0 * static_cast<double>(message->bytes);
-    double begin = start(message);  // The message arrives at begin + seconds.
-    double seconds = 0;
     if (network.cell()) {
-      if (message->from != kServer)
-        seconds += bits / network.rate(message->from, iteration, Direction::kUp, concurrent.up);
-      if (message->to != kServer)
-        seconds +=
-            bits / (slowest > 0 ? slowest : network.rate(message->to, iteration, Direction::kDown, concurrent.down));
       // Each worker has its own sub-band, so messages queue at the worker, whether it sends or receives.
-      double& busy = message->from == kServer ? to.receives : from.sends;
-      begin = std::max(begin, busy);
-      busy = begin + seconds;
+      double& busy_until = message->from == kServer ? to.receives : from.sends;
+      busy_until =
+          std::max(from.ready, busy_until) + cell_seconds(network, *message, iteration, concurrent, broadcast_rate);
+      arrivals.emplace_back(message->to, busy_until);
     } else {
       // The message queues on the links at both ends, and arrives one latency after both have carried it.
       const LinkSimulator::Options& options = network.options();
-      const auto occupy = [&](double& busy_until, int64_t participant) {
-        const double bandwidth = participant == kServer ? options.server_bandwidth : options.bandwidth;
-        busy_until = std::max(busy_until, start(message)) + bits / bandwidth;
-      };
-      occupy(from.sends, message->from);
-      occupy(to.receives, message->to);
-      begin = std::max(from.sends, to.receives);
-      seconds = options.latency * static_cast<double>(message->messages);
+      from.sends = std::max(from.sends, from.ready) + link_seconds(options, *message, message->from);
+      to.receives = std::max(to.receives, from.ready) + link_seconds(options, *message, message->to);
+      const double latency = options.latency * static_cast<double>(message->messages);
+      arrivals.emplace_back(message->to, std::max(from.sends, to.receives) + latency);
     }
-    arrivals.emplace_back(message->to, begin + seconds);
   }
   // Apply arrivals last: all sends of an exchange start before any receiver waits.
   for (const auto& [to, arrival] : arrivals) times_of(to).ready = std::max(times_of(to).ready, arrival);

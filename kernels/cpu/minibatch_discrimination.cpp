@@ -8,32 +8,39 @@
 namespace agon::cpu {
 namespace {
 
-/// Holds one group's projections m, transposed to [batch, dims, kernels] so that the loops over kernels vectorize. Also
-/// provides scratch memory for the similarities [kernels] of one pair, and for `more` floats per sample.
-class Samples {
+/// Holds one group's projections m in the thread's scratch memory, transposed to [batch, dims, kernels] so that the
+/// loops over kernels vectorize.
+class TransposedProjections {
  public:
+  /// Copies the projections of group `g` of replica `r`. `with_gradient` also reserves memory for gradient().
   template <class Op>
-  Samples(const Op& op, int64_t r, int64_t g, int64_t more)
+  TransposedProjections(const Op& op, int64_t r, int64_t g, bool with_gradient)
       : kernels_(op.kernels),
         dims_(op.dims),
         size_(op.kernels * op.dims),
-        data_(scratch(kPairSlot, op.batch * size_ + op.kernels + op.batch * more)),
+        data_(scratch(kPairSlot, op.batch * size_ + op.kernels + (with_gradient ? op.batch * size_ : 0))),
         similarity_(data_ + op.batch * size_),
-        more_(similarity_ + op.kernels) {
+        gradient_(similarity_ + op.kernels) {
     const float* m = op.m.at(r) + g * op.batch * size_;
     for (int64_t i = 0; i < op.batch; ++i)
       for (int64_t k = 0; k < kernels_; ++k)
         for (int64_t d = 0; d < dims_; ++d) data_[i * size_ + d * kernels_ + k] = m[i * size_ + k * dims_ + d];
   }
-  const float* operator[](int64_t i) const { return data_ + i * size_; }
-  float* more() const { return more_; }
 
-  /// Returns exp(-|m_ik - m_jk|_1) for every kernel k.
+  /// Returns dimension d of the projections of sample i, [kernels].
+  const float* row(int64_t i, int64_t d) const { return data_ + i * size_ + d * kernels_; }
+  /// Returns uninitialized memory for the gradient of the projections, [batch, dims, kernels].
+  float* gradient() const { return gradient_; }
+  /// Returns the part of gradient() that belongs to row(i, d).
+  float* gradient_row(int64_t i, int64_t d) const { return gradient_ + i * size_ + d * kernels_; }
+
+  /// Returns exp(-|m_ik - m_jk|_1) for every kernel k. The next call overwrites the result.
   const float* similarity(int64_t i, int64_t j) const {
     float* __restrict c = similarity_;
     std::fill_n(c, kernels_, 0.f);
     for (int64_t d = 0; d < dims_; ++d) {
-      const float* __restrict a = (*this)[i] + d * kernels_, * __restrict b = (*this)[j] + d * kernels_;
+      const float* __restrict a = row(i, d);
+      const float* __restrict b = row(j, d);
       for (int64_t k = 0; k < kernels_; ++k) c[k] += formulas::absolute(a[k] - b[k]);
     }
     for (int64_t k = 0; k < kernels_; ++k) c[k] = formulas::exp(-c[k]);
@@ -42,7 +49,7 @@ class Samples {
 
  private:
   int64_t kernels_, dims_, size_;
-  float *data_, *similarity_, *more_;
+  float *data_, *similarity_, *gradient_;
 };
 
 /// Adds one pair of samples' contribution to the gradients da and db of their projections a and b, for one dimension of
@@ -61,7 +68,7 @@ void add_pair(const float* a, const float* b, const float* c, const float* doa, 
 void enqueue(Stream& stream, const ops::MinibatchDiscrimination& op) {
   each_item(stream, op.replicas, op.groups, op.intra_op, [op](int64_t r, int64_t g) {
     const int64_t cols = op.features + op.kernels;
-    const Samples samples(op, r, g, 0);
+    const TransposedProjections m(op, r, g, /*with_gradient=*/false);
     const float* x = op.x.at(r) + g * op.batch * op.features;
     float* y = op.y.at(r) + g * op.batch * cols;
     // Each row of y is a copy of x, followed by the sums of similarities. Each pair of samples adds to both of its
@@ -72,7 +79,7 @@ void enqueue(Stream& stream, const ops::MinibatchDiscrimination& op) {
     }
     for (int64_t i = 0; i < op.batch; ++i)
       for (int64_t j = i + 1; j < op.batch; ++j) {
-        const float* __restrict c = samples.similarity(i, j);
+        const float* __restrict c = m.similarity(i, j);
         float* __restrict oi = y + i * cols + op.features, * __restrict oj = y + j * cols + op.features;
         for (int64_t k = 0; k < op.kernels; ++k) {
           oi[k] += c[k];
@@ -87,28 +94,31 @@ void enqueue(Stream& stream, const ops::MinibatchDiscrimination& op) {
 ///   dm_ikd = -sum over j of (do_ik + do_jk) c_ijk sign(m_ikd - m_jkd)
 void enqueue(Stream& stream, const ops::MinibatchDiscriminationGrad& op) {
   each_item(stream, op.replicas, op.groups, op.intra_op, [op](int64_t r, int64_t g) {
-    const int64_t cols = op.features + op.kernels, size = op.kernels * op.dims;
+    // Each row of y is a copy of x followed by the outputs o, so each row of dy is dx followed by do.
+    const int64_t cols = op.features + op.kernels;
     const float* dy = op.dy.at(r) + g * op.batch * cols;
     if (op.dx)
       for (int64_t i = 0; i < op.batch; ++i)
         std::copy_n(dy + i * cols, op.features, op.dx.at(r) + (g * op.batch + i) * op.features);
-    const Samples samples(op, r, g, size);
-    float* gradient = samples.more();  // [batch, dims, kernels]
-    std::fill_n(gradient, op.batch * size, 0.f);
+
+    // Sum the gradient of m over all pairs of samples, in the transposed layout.
+    const int64_t sample_size = op.kernels * op.dims;
+    const TransposedProjections m(op, r, g, /*with_gradient=*/true);
+    std::fill_n(m.gradient(), op.batch * sample_size, 0.f);
     for (int64_t i = 0; i < op.batch; ++i)
       for (int64_t j = i + 1; j < op.batch; ++j) {
-        const float* c = samples.similarity(i, j);
-        const float *doi = dy + i * cols + op.features, *doj = dy + j * cols + op.features;
-        for (int64_t d = 0; d < op.dims; ++d) {
-          const int64_t at_i = i * size + d * op.kernels, at_j = j * size + d * op.kernels;
-          add_pair(samples[0] + at_i, samples[0] + at_j, c, doi, doj, gradient + at_i, gradient + at_j, op.kernels);
-        }
+        const float* c = m.similarity(i, j);
+        const float* do_i = dy + i * cols + op.features;
+        const float* do_j = dy + j * cols + op.features;
+        for (int64_t d = 0; d < op.dims; ++d)
+          add_pair(m.row(i, d), m.row(j, d), c, do_i, do_j, m.gradient_row(i, d), m.gradient_row(j, d), op.kernels);
       }
+
     // Transpose the gradient back to [batch, kernels, dims].
-    float* dm = op.dm.at(r) + g * op.batch * size;
+    float* dm = op.dm.at(r) + g * op.batch * sample_size;
     for (int64_t i = 0; i < op.batch; ++i)
       for (int64_t k = 0; k < op.kernels; ++k)
-        for (int64_t d = 0; d < op.dims; ++d) dm[i * size + k * op.dims + d] = gradient[i * size + d * op.kernels + k];
+        for (int64_t d = 0; d < op.dims; ++d) dm[i * sample_size + k * op.dims + d] = m.gradient_row(i, d)[k];
   });
 }
 

@@ -270,7 +270,8 @@ const char* Client::apply(const wire::Decision& decision) {
   if (!was_expected || !is_in_range || !rejoined) return "an invalid decision";
   // A decision without a preceding query is the one that readmits this site. It must agree with the Start frame, which
   // has already counted the rejoining ranks as connected.
-  if (answer_ < 0) {
+  const bool was_queried = answer_ >= 0;
+  if (!was_queried) {
     if (iteration != slowest_ || !rejoined->contains(rank_) ||
         std::ranges::any_of(*rejoined, [&](int rank) { return away_.contains(rank); }))
       return "a decision that contradicts its start";

@@ -108,28 +108,9 @@ void Coordinator::tick() {
   const bool have_left = dismissed_all_ ? peers_.empty() : all_disconnected();
   if (exit_code_ && (have_left || now_ - aborted_at_ > (launched_ ? Seconds(1) : kGracePeriod))) stop();
   if (stopping_) return;
-  // Enforce each peer's timeouts, and send it a heartbeat. Iterate over a copy, because peers may be removed.
-  for (const PeerPtr& peer : std::vector(peers_)) {
-    if (!peer->connected) continue;
-    // Nobody waits for a site after the final barrier, and removing it would discard its last frames.
-    const bool may_be_silent = launched_ ? peer->is_waiting : all_ready_;
-    if (is_stranger(peer) && !has_request(peer)) {
-      if (now_ - peer->connected_at > kJoinTimeout)
-        refuse(peer, "it did not ask to take part in time", ErrorCode::kRun);
-    } else if (now_ - peer->last_seen > timeout_ && !may_be_silent) {
-      remove(peer, fmt::format("sent no heartbeat for {} s", timeout_.count()));
-    } else if (!launched_ && peer->sink->backlog() > max_backlog(size())) {
-      penalize(peer, "did not read what it was sent");
-    } else {
-      peer->sink->send(make_frame(&ServerFrame::set_heartbeat, true));
-    }
-  }
-  // Data that rank 0 still does not expect many iterations after its arrival was never part of a collective.
-  const auto unrequested = std::ranges::find_if(links_, [&](const auto& link) {
-    const auto& held = link.second.held;
-    return !held.empty() && link.second.expected.empty() && root_->progress > held.front().second + 3 * kMaxLead;
-  });
-  if (unrequested != links_.end() && !launched_) penalize(members_[unrequested->first.first], "sent unrequested data");
+  for (const PeerPtr& peer : std::vector(peers_))  // a copy, because peers may be removed
+    if (peer->connected) check_peer(peer);
+  if (!launched_) check_unrequested_data();
   if (!members_.empty() && !all_ready_ && !done_) check_stalls(elapsed);
   if (!members_.empty() && !waiting_.empty()) advance();  // a backoff may have ended
   if (now_ - last_flush_ > kAuditInterval) flush_audit();
@@ -141,6 +122,31 @@ void Coordinator::tick() {
                         fmt::format("rendezvous timed out after {} s: expected {} other ranks, got {} [{}]; check that "
                                     "all processes were started with the same MASTER_ADDR, MASTER_PORT and WORLD_SIZE",
                                     limit.count(), options_.sites, names_.size(), fmt::join(names_, ", "))});
+}
+
+void Coordinator::check_peer(const PeerPtr& peer) {
+  // Nobody waits for a site after the final barrier, and removing it would discard its last frames.
+  const bool may_be_silent = launched_ ? peer->is_waiting : all_ready_;
+  if (is_stranger(peer) && !has_request(peer)) {
+    if (now_ - peer->connected_at > kJoinTimeout) refuse(peer, "it did not ask to take part in time", ErrorCode::kRun);
+  } else if (now_ - peer->last_seen > timeout_ && !may_be_silent) {
+    remove(peer, fmt::format("sent no heartbeat for {} s", timeout_.count()));
+  } else if (!launched_ && peer->sink->backlog() > max_backlog(size())) {
+    penalize(peer, "did not read what it was sent");
+  } else {
+    peer->sink->send(make_frame(&ServerFrame::set_heartbeat, true));
+  }
+}
+
+// Data that rank 0 still does not expect many iterations after its arrival was never part of a collective.
+void Coordinator::check_unrequested_data() {
+  for (const auto& [ranks, link] : links_) {
+    if (link.held.empty() || !link.expected.empty()) continue;
+    const int sender = ranks.first;
+    const int64_t progress_at_arrival = link.held.front().second;
+    if (root_->progress > progress_at_arrival + 3 * kMaxLead)
+      return penalize(members_[sender], "sent unrequested data");  // Stop here, because that may clear links_.
+  }
 }
 
 const char* Coordinator::apply(const PeerPtr& peer, ClientFrame& frame) {
@@ -184,18 +190,7 @@ const char* Coordinator::relay(int from, ClientFrame& frame) {
   const int generation = frame.has_data() ? frame.data().generation() : frame.credit().generation();
   if (!is_between(to, 0, size() - 1) || !is_between(generation, 0, generation_)) return "an invalid rank or generation";
   if (generation < generation_ || !members_[to]) return nullptr;  // sent before a failure, or to a rank that has left
-  if (frame.has_credit()) {  // `from` has consumed half a flow control window of the data from `to`.
-    Link& link = links_[{to, from}];
-    if (link.delivered < window_bytes(size()) / 2) return "credit for data that it has not received";
-    link.in_flight -= window_bytes(size()) / 2;
-    link.delivered -= window_bytes(size()) / 2;
-    ServerFrame credit;  // built anew, so that unknown fields stay behind
-    credit.mutable_credit()->set_peer(from);
-    credit.mutable_credit()->set_generation(generation);
-    members_[to]->sink->send(std::move(credit));
-    deliver(to, from);
-    return nullptr;
-  }
+  if (frame.has_credit()) return return_credit(/*receiver=*/from, /*sender=*/to);
   // Hold the data until deliver() finds that rank 0 expects it.
   Link& link = links_[{from, to}];
   const int64_t cost = window_cost(frame.data());
@@ -205,6 +200,21 @@ const char* Coordinator::relay(int from, ClientFrame& frame) {
   for (std::string& chunk : *frame.mutable_data()->mutable_chunks())
     link.held.emplace_back(std::move(chunk), root_->progress);
   deliver(from, to);
+  return nullptr;
+}
+
+const char* Coordinator::return_credit(int receiver, int sender) {
+  const int64_t consumed = window_bytes(size()) / 2;
+  Link& link = links_[{sender, receiver}];
+  if (link.delivered < consumed) return "credit for data that it has not received";
+  link.in_flight -= consumed;
+  link.delivered -= consumed;
+
+  ServerFrame credit;  // built anew, so that unknown fields stay behind
+  credit.mutable_credit()->set_peer(receiver);
+  credit.mutable_credit()->set_generation(generation_);
+  members_[sender]->sink->send(std::move(credit));
+  deliver(sender, receiver);
   return nullptr;
 }
 
@@ -230,24 +240,25 @@ void Coordinator::deliver(int from, int to) {
   const auto found = links_.find({from, to});
   if (found == links_.end() || !members_.at(to)) return;
   Link& link = found->second;
-  const auto is_due = [&] { return !link.held.empty() && (launched_ || !link.expected.empty()); };
-  while (is_due() && link.delivered < window_bytes(size())) {
+  // A site's chunk waits until rank 0 expects it. Ranks from a launcher are trusted, so theirs need not.
+  const auto has_deliverable_chunk = [&] { return !link.held.empty() && (launched_ || !link.expected.empty()); };
+  while (has_deliverable_chunk() && link.delivered < window_bytes(size())) {
     ServerFrame frame;
     wire::Data& data = *frame.mutable_data();
     data.set_peer(from);
     data.set_generation(generation_);
     const int64_t delivered_before = link.delivered;
-    while (is_due() && link.delivered - delivered_before < kChunkBytes) {
+    while (has_deliverable_chunk() && link.delivered - delivered_before < kChunkBytes) {
       std::string& chunk = link.held.front().first;
       if (link.expected.empty()) {
         ++link.unannounced;
-      } else if (const size_t due = link.expected.front().first; chunk.size() == due || launched_) {
+      } else if (const size_t expected_size = link.expected.front().first; chunk.size() == expected_size || launched_) {
         link.expected.pop_front();
       } else {
         return penalize(
             members_[from],
-            fmt::format("sent a message of the wrong size to rank {} (expected a chunk of {} bytes, got {})", to, due,
-                        chunk.size()));
+            fmt::format("sent a message of the wrong size to rank {} (expected a chunk of {} bytes, got {})", to,
+                        expected_size, chunk.size()));
       }
       link.delivered += std::ssize(chunk) + kChunkOverhead;
       data.add_chunks(std::move(chunk));
@@ -350,7 +361,8 @@ bool Coordinator::has_place(const PeerPtr& peer, bool participates) {
   if (is_banned(name)) return turn_away("it is banned from this run; contact the server's operator");
   // Check for a free slot only when the request is reviewed, because earlier reviews may take a slot or free one.
   const bool needs_slot = !started && (participates || options_.late != 0);
-  if (!has_request(peer) || !needs_slot) return true;
+  const bool is_under_review = has_request(peer);
+  if (!is_under_review || !needs_slot) return true;
   if (std::ssize(names_) < options_.sites || names_.contains(name)) return true;
   return turn_away(fmt::format("it tried to join as \"{}\", but all {} slots (--sites) are taken; {}", name,
                                options_.sites, kNewSiteAdvice));
@@ -415,24 +427,31 @@ void Coordinator::accept(const PeerPtr& peer, bool participates, std::string pay
     peer->is_waiting = participates;
     if (participates) waiting_[name] = peer;
   }
-  if (!members_.empty()) {  // The run has started, so the site is rejoining.
-    if (!participates) return;
-    // Delay the readmission a little. A site that leaves again at once, e.g. because it refuses the settings, then
-    // does not interrupt the run.
-    const auto earliest = now_ + std::chrono::duration_cast<Time::duration>(Seconds(options_.address.rejoin_delay / 2));
-    peer->admitted_at = std::max(earliest, (*options_.address.conduct)[name].backoff_end);
-    if (peer->admitted_at > earliest)
-      peer->sink->send(make_frame(&ServerFrame::set_backoff,
-                                  std::chrono::ceil<std::chrono::duration<int32_t>>(peer->admitted_at - now_).count()));
-    return advance();
+  const bool has_started = !members_.empty();
+  if (has_started) {
+    if (participates) schedule_rejoin(peer);
+    return;
   }
   if (options_.on_leave)  // on_join may have cancelled the registration of an absent site
     std::erase_if(
         names_, [&](const auto& site) { return site != name && !waiting_.contains(site) && !options_.on_leave(site); });
   const bool takes_slot = participates ? peer->connected : options_.late > 0;
   if (takes_slot) names_.insert(name);
+  start_if_complete();
+}
 
-  // Start the run once all slots are taken, and all sites are connected except those that may be absent.
+void Coordinator::schedule_rejoin(const PeerPtr& peer) {
+  // Delay the readmission a little. A site that leaves again at once, e.g. because it refuses the settings, then
+  // does not interrupt the run.
+  const auto earliest = now_ + std::chrono::duration_cast<Time::duration>(Seconds(options_.address.rejoin_delay / 2));
+  peer->admitted_at = std::max(earliest, (*options_.address.conduct)[peer->name].backoff_end);
+  if (peer->admitted_at > earliest)
+    peer->sink->send(make_frame(&ServerFrame::set_backoff,
+                                std::chrono::ceil<std::chrono::duration<int32_t>>(peer->admitted_at - now_).count()));
+  advance();
+}
+
+void Coordinator::start_if_complete() {
   const int64_t banned = std::ranges::count_if(names_, [&](const std::string& site) { return is_banned(site); });
   const int64_t may_be_absent = std::max<int64_t>(options_.late, banned);
   const bool has_enough_sites = !waiting_.empty() && std::ssize(waiting_) + may_be_absent >= options_.sites;
@@ -444,6 +463,7 @@ void Coordinator::accept(const PeerPtr& peer, bool participates, std::string pay
 }
 
 std::vector<int> Coordinator::admit_waiting(int64_t iteration) {
+  const bool starts_run = iteration < 0;
   std::vector<int> ranks;
   for (const auto& [name, peer] : std::map(waiting_)) {
     if (peer->admitted_at > now_) continue;  // Its rejoin delay has not ended.
@@ -452,11 +472,11 @@ std::vector<int> Coordinator::admit_waiting(int64_t iteration) {
     ranks.push_back(peer->rank);
     members_[peer->rank] = peer;
     peer->is_waiting = false;
-    peer->confirmed = iteration < 0;
+    peer->confirmed = starts_run;  // A site that rejoins awaits confirm_rejoined().
     peer->progress = iteration;
     peer->last_seen = peer->admitted_at = now_;
   }
-  if (iteration < 0) ranks.push_back(0);  // At the start of the run, rank 0 needs a Start frame too.
+  if (starts_run) ranks.push_back(0);  // Rank 0 needs a Start frame too.
   ServerFrame frame;
   wire::Start& start = *frame.mutable_start();
   start.set_size(size());
@@ -472,23 +492,18 @@ std::vector<int> Coordinator::admit_waiting(int64_t iteration) {
 
 void Coordinator::advance() {
   if (stopping_) return;
-  int64_t slowest = kMaxIteration;
-  int64_t furthest = 0;
-  int highest = 0;                                     // the highest request of any member
-  int unanimous = all_disconnected() ? 0 : UINT8_MAX;  // the highest request that all sites support
-  bool all_ready = true;
+  int64_t slowest = kMaxIteration;  // the lowest progress; -1 while a member has not reported any
+  int64_t furthest = 0;             // the highest answer to the query
+  bool all_ready = true;            // for the final barrier
   bool all_answered = true;
   for (const PeerPtr& peer : members_) {
     if (!peer) continue;
     slowest = std::min(slowest, peer->progress);
     furthest = std::max(furthest, peer->iteration);
-    highest = std::max(highest, peer->request);
-    if (peer != root_) unanimous = std::min(unanimous, peer->request);
     all_ready &= !peer->confirmed || peer->ready == generation_;
     all_answered &= peer->iteration >= 0;
   }
-  const int request_with_sites = root_->request > 0 ? root_->request : unanimous;
-  const int request = launched_ ? highest : request_with_sites;
+  const int request = request_to_grant();
   const bool readmits =
       !all_ready && std::ranges::any_of(waiting_, [&](const auto& site) { return site.second->admitted_at <= now_; });
   if (slowest >= 0 && slowest != slowest_) {
@@ -506,6 +521,19 @@ void Coordinator::advance() {
   const bool needs_decision = request > 0 || readmits;
   const bool may_decide = launched_ || decided_ < root_->progress + 4 * kMaxLead;  // sites must not pile up decisions
   if (needs_decision && slowest >= 0 && may_decide) query_iterations();
+}
+
+int Coordinator::request_to_grant() {
+  int highest = 0;                                     // the highest request of any member
+  int unanimous = all_disconnected() ? 0 : UINT8_MAX;  // the highest request that all sites support
+  for (const PeerPtr& peer : members_) {
+    if (!peer) continue;
+    highest = std::max(highest, peer->request);
+    if (peer != root_) unanimous = std::min(unanimous, peer->request);
+  }
+  if (launched_) return highest;
+  // Sites are not trusted, so none of them can stop the run alone.
+  return root_->request > 0 ? root_->request : unanimous;
 }
 
 void Coordinator::query_iterations() {

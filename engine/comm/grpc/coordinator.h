@@ -105,11 +105,17 @@ class Coordinator {
 
   /// Locks the coordinator and reads the clock.
   std::unique_lock<std::recursive_mutex> enter();
+  /// Removes a peer that has timed out or does not read, and otherwise sends it a heartbeat.
+  void check_peer(const PeerPtr& peer);
+  /// Penalizes the first site whose data has been held for too long.
+  void check_unrequested_data();
   /// Applies a frame from a member. Returns null, or a description of how the frame violates the protocol.
   const char* apply(const PeerPtr& peer, ClientFrame& frame);
   /// Passes a Data or Credit (flow control) frame from rank `from` on to the rank that it names. Returns null, or a
   /// description of how the frame violates the protocol.
   const char* relay(int from, ClientFrame& frame);
+  /// Tells `sender` that `receiver` has consumed half a flow control window of its data. Returns like relay().
+  const char* return_credit(int receiver, int sender);
   /// Forwards the chunks from rank `from` to rank `to` that expect() has announced. Penalizes a sender of a wrong size.
   void deliver(int from, int to);
   /// Refuses a join request, or queues it for review_request().
@@ -118,6 +124,10 @@ class Coordinator {
   bool has_place(const PeerPtr& peer, bool participates);
   /// Accepts a peer, and starts the run if it was the last one missing.
   void accept(const PeerPtr& peer, bool participates, std::string payload);
+  /// Sets the time from which an accepted site may rejoin the running run.
+  void schedule_rejoin(const PeerPtr& peer);
+  /// Starts the run if all slots are taken, and all sites are connected except those that may be absent.
+  void start_if_complete();
   /// Calls Options::on_leave for the sites in departed_ and frees their slots, unless Options::on_join is running.
   void release_slots();
   /// Makes the waiting sites members from `iteration` on (-1: from the start), and returns their ranks. Sites that are
@@ -126,6 +136,8 @@ class Coordinator {
   /// Acts on the members' latest reports: broadcasts the slowest rank's iteration, completes the final barrier, and
   /// starts or finishes the agreement on a control request or a rejoin.
   void advance();
+  /// Returns the control request, such as to save or to stop, that the next decision would grant, or 0 for none.
+  int request_to_grant();
   /// Asks all members for their current iteration, so that a decision can take effect in one that no member has passed.
   void query_iterations();
   /// Broadcasts the decision that ends a query: grants `request` and readmits the waiting sites. `furthest` is the

@@ -112,38 +112,9 @@ class RootClient final : public Client, public Relay, private grpc::CallbackGene
         revocations_(credentials_),
         peer_(new Coordinator::Peer{.sink = std::make_shared<LocalSink>(*this)}),
         coordinator_(options, peer_) {
-    grpc::ServerBuilder builder;
-    int port = 0;
-    const std::string endpoint = fmt::format("{}:{}", options.address.host, options.address.port);
-    const auto credentials = server_credentials(options.address);
-    // For ranks from a launcher, gRPC listens itself. Sites are untrusted, so a Listener accepts and limits their
-    // connections, and hands them to gRPC.
-    if (options.address.launched)
-      builder.AddListeningPort(endpoint, credentials, &port);
-    else
-      acceptor_ = builder.experimental().AddExternalConnectionAcceptor(
-          grpc::ServerBuilder::experimental_type::ExternalConnectionType::FROM_FD, credentials);
-    builder.RegisterCallbackGenericService(this);
-    builder.SetMaxReceiveMessageSize(kMaxFrameBytes);
-    builder.AddChannelArgument(GRPC_ARG_ALLOW_REUSEPORT, 0);
-    if (!acceptor_) builder.AddChannelArgument(GRPC_ARG_SERVER_HANDSHAKE_TIMEOUT_MS, 5000);
-    builder.AddChannelArgument(GRPC_ARG_HTTP2_STREAM_LOOKAHEAD_BYTES, kMaxFrameBytes);
-    for (const auto algorithm : {GRPC_COMPRESS_DEFLATE, GRPC_COMPRESS_GZIP})  // a small frame must stay small
-      builder.SetCompressionAlgorithmSupportStatus(algorithm, false);
-    server_ = builder.BuildAndStart();
-    if (!server_ || (!acceptor_ && port == 0)) {
-      const std::string problem = probe_address(options.address, /*listen=*/true);
-      fail(ErrorCode::kUsage, "the server cannot listen at {}: {}", endpoint,
-           problem.empty() ? "check that --key matches --cert" : problem);
-    }
-    const auto hand_over = [this](int listener, int file) {
-      grpc::experimental::ExternalConnectionAcceptor::NewConnectionParameters connection;
-      connection.listener_fd = listener;
-      connection.fd = file;
-      acceptor_->HandleNewConnection(&connection);
-    };
-    if (acceptor_)
-      listener_.emplace(options.address, options.sites, hand_over, [this] { return coordinator_.addresses_in_use(); });
+    start_grpc_server(options.address);
+    if (acceptor_) start_listener(options.address, options.sites);
+
     ticker_ = start_ticking([this] { coordinator_.tick(); });
     reviewer_ = std::jthread([this](const std::stop_token& stop) {
       while (!stop.stop_requested() && coordinator_.wait_for_request(stop)) coordinator_.review_request();
@@ -215,6 +186,45 @@ class RootClient final : public Client, public Relay, private grpc::CallbackGene
     Client& client;
   };
   void send_frame(ClientFrame frame) override { coordinator_.on_frame(peer_, std::move(frame)); }
+
+  /// Creates server_ and, for sites, acceptor_. Throws Error(kUsage) if gRPC cannot start.
+  void start_grpc_server(const Address& address) {
+    grpc::ServerBuilder builder;
+    int port = 0;
+    const std::string endpoint = fmt::format("{}:{}", address.host, address.port);
+    const auto credentials = server_credentials(address);
+    // For ranks from a launcher, gRPC listens itself. Sites are untrusted, so a Listener accepts and limits their
+    // connections, and hands them to gRPC.
+    if (address.launched)
+      builder.AddListeningPort(endpoint, credentials, &port);
+    else
+      acceptor_ = builder.experimental().AddExternalConnectionAcceptor(
+          grpc::ServerBuilder::experimental_type::ExternalConnectionType::FROM_FD, credentials);
+    builder.RegisterCallbackGenericService(this);
+    builder.SetMaxReceiveMessageSize(kMaxFrameBytes);
+    builder.AddChannelArgument(GRPC_ARG_ALLOW_REUSEPORT, 0);
+    if (!acceptor_) builder.AddChannelArgument(GRPC_ARG_SERVER_HANDSHAKE_TIMEOUT_MS, 5000);
+    builder.AddChannelArgument(GRPC_ARG_HTTP2_STREAM_LOOKAHEAD_BYTES, kMaxFrameBytes);
+    for (const auto algorithm : {GRPC_COMPRESS_DEFLATE, GRPC_COMPRESS_GZIP})  // a small frame must stay small
+      builder.SetCompressionAlgorithmSupportStatus(algorithm, false);
+    server_ = builder.BuildAndStart();
+    if (!server_ || (!acceptor_ && port == 0)) {
+      const std::string problem = probe_address(address, /*listen=*/true);
+      fail(ErrorCode::kUsage, "the server cannot listen at {}: {}", endpoint,
+           problem.empty() ? "check that --key matches --cert" : problem);
+    }
+  }
+
+  /// Starts to accept the connections of sites, and to hand them to gRPC.
+  void start_listener(const Address& address, int sites) {
+    const auto hand_over = [this](int listener, int file) {
+      grpc::experimental::ExternalConnectionAcceptor::NewConnectionParameters connection;
+      connection.listener_fd = listener;
+      connection.fd = file;
+      acceptor_->HandleNewConnection(&connection);
+    };
+    listener_.emplace(address, sites, hand_over, [this] { return coordinator_.addresses_in_use(); });
+  }
 
   /// Creates the stream of a new connection, and passes it to the coordinator along with any reason to refuse it.
   grpc::ServerGenericBidiReactor* CreateReactor(grpc::GenericCallbackServerContext* context) override {

@@ -62,56 +62,13 @@ class MpiCommunicator final : public Communicator, public PlainCollectives {
   // With `control_`, the run can survive a failure, and messages then pass through staging_. MPI cannot cancel a
   // transfer that has begun, so after a failure it could otherwise access memory that the caller has reused or freed.
   void exchange(std::span<const Outgoing> out, std::span<const Incoming> in) override {
-    // Add up the bytes to stage. A buffer that goes to several receivers is staged only once.
-    std::map<std::pair<const void*, size_t>, const char*> copies;  // from a send buffer to its staged copy
-    size_t bytes = 0;
-    for (const Incoming& message : in) bytes += message.bytes;
-    for (const Outgoing& message : out) {
-      const bool is_repeated = control_ && !copies.try_emplace({message.data, message.bytes}).second;
-      if (!is_repeated) bytes += message.bytes;
-    }
-    if (control_ && (!staging_ || bytes > capacity_)) {
-      capacity_ = bytes;
-      staging_ = std::make_unique_for_overwrite<char[]>(capacity_);
-    }
     requests_.clear();
     // The tag changes with every reconfigure(), so messages from before a failure never match later ones.
     const int tag = reconfigurations() % kTags;
-    int code = MPI_SUCCESS;
-    const auto keep_first_error = [&](int result) {
-      if (code == MPI_SUCCESS) code = result;
-    };
-    // Large messages are split into chunks. MPI preserves their order between two ranks.
-    char* next = staging_.get();
-    for (const Incoming& message : in) {
-      char* const target = control_ ? std::exchange(next, next + message.bytes) : static_cast<char*>(message.data);
-      for (size_t begin = 0; begin < message.bytes; begin += kMaxBytes)
-        keep_first_error(MPI_Irecv(target + begin, chunk_bytes(message.bytes, begin), MPI_BYTE, message.from, tag,
-                                   comm_, &requests_.emplace_back(MPI_REQUEST_NULL)));
-    }
-    const size_t receives = requests_.size();
-    for (const Outgoing& message : out) {
-      const char* source = static_cast<const char*>(message.data);
-      if (control_) {
-        const char*& copy = copies[{message.data, message.bytes}];
-        if (!copy) {
-          copy = next;
-          next = std::copy_n(source, message.bytes, next);
-        }
-        source = copy;
-      }
-      for (size_t begin = 0; begin < message.bytes; begin += kMaxBytes)
-        keep_first_error(MPI_Isend(source + begin, chunk_bytes(message.bytes, begin), MPI_BYTE, message.to, tag, comm_,
-                                   &requests_.emplace_back(MPI_REQUEST_NULL)));
-    }
-    wait(receives, bytes, code);
-    if (!control_) return;
-    next = staging_.get();  // Copy the received messages to the caller's buffers.
-    for (const Incoming& message : in) {
-      std::copy_n(next, message.bytes, static_cast<char*>(message.data));
-      next += message.bytes;
-    }
-    if (capacity_ > kMaxKeptBytes) staging_.reset();
+    if (control_)
+      exchange_staged(out, in, tag);
+    else
+      exchange_directly(out, in, tag);
   }
 
   void run_plain(Kind kind, std::byte* buffer, int bytes) override {
@@ -167,6 +124,78 @@ class MpiCommunicator final : public Communicator, public PlainCollectives {
 
  private:
   static int chunk_bytes(size_t bytes, size_t begin) { return static_cast<int>(std::min(kMaxBytes, bytes - begin)); }
+
+  /// Exchanges the messages between the caller's buffers.
+  void exchange_directly(std::span<const Outgoing> out, std::span<const Incoming> in, int tag) {
+    size_t bytes = 0;
+    for (const Incoming& message : in) bytes += message.bytes;
+    for (const Outgoing& message : out) bytes += message.bytes;
+
+    int first_error = MPI_SUCCESS;
+    for (const Incoming& message : in) start_receive(message, static_cast<char*>(message.data), tag, first_error);
+    const size_t receives = requests_.size();
+    for (const Outgoing& message : out) start_send(message, static_cast<const char*>(message.data), tag, first_error);
+    wait(receives, bytes, first_error);
+  }
+
+  /// Exchanges the messages by way of staging_.
+  void exchange_staged(std::span<const Outgoing> out, std::span<const Incoming> in, int tag) {
+    // Add up the bytes to stage. A buffer that goes to several receivers is staged only once.
+    std::map<std::pair<const void*, size_t>, const char*> copies;  // from a send buffer to its staged copy
+    size_t bytes = 0;
+    for (const Incoming& message : in) bytes += message.bytes;
+    for (const Outgoing& message : out) {
+      const bool is_new = copies.try_emplace({message.data, message.bytes}).second;
+      if (is_new) bytes += message.bytes;
+    }
+    if (!staging_ || bytes > capacity_) {
+      capacity_ = bytes;
+      staging_ = std::make_unique_for_overwrite<char[]>(capacity_);
+    }
+
+    int first_error = MPI_SUCCESS;
+    char* next = staging_.get();
+    for (const Incoming& message : in) {
+      start_receive(message, next, tag, first_error);
+      next += message.bytes;
+    }
+    const size_t receives = requests_.size();
+    for (const Outgoing& message : out) {
+      const char*& copy = copies[{message.data, message.bytes}];
+      if (!copy) {
+        copy = next;
+        next = std::copy_n(static_cast<const char*>(message.data), message.bytes, next);
+      }
+      start_send(message, copy, tag, first_error);
+    }
+    wait(receives, bytes, first_error);
+
+    // Copy the received messages to the caller's buffers.
+    const char* received = staging_.get();
+    for (const Incoming& message : in) {
+      std::copy_n(received, message.bytes, static_cast<char*>(message.data));
+      received += message.bytes;
+    }
+    if (capacity_ > kMaxKeptBytes) staging_.reset();
+  }
+
+  /// Starts to receive `message` into `target`. A large one comes in chunks, whose order MPI preserves.
+  void start_receive(const Incoming& message, char* target, int tag, int& first_error) {
+    for (size_t begin = 0; begin < message.bytes; begin += kMaxBytes) {
+      const int code = MPI_Irecv(target + begin, chunk_bytes(message.bytes, begin), MPI_BYTE, message.from, tag, comm_,
+                                 &requests_.emplace_back(MPI_REQUEST_NULL));
+      if (first_error == MPI_SUCCESS) first_error = code;
+    }
+  }
+
+  /// Starts to send `message` from `source`, in the chunks that start_receive() expects.
+  void start_send(const Outgoing& message, const char* source, int tag, int& first_error) {
+    for (size_t begin = 0; begin < message.bytes; begin += kMaxBytes) {
+      const int code = MPI_Isend(source + begin, chunk_bytes(message.bytes, begin), MPI_BYTE, message.to, tag, comm_,
+                                 &requests_.emplace_back(MPI_REQUEST_NULL));
+      if (first_error == MPI_SUCCESS) first_error = code;
+    }
+  }
 
   /// Polls until all requests complete or a rank fails. An MPI error suggests a failure, which `control_` then
   /// confirms.

@@ -174,6 +174,7 @@ void BatchedModel::select(const Tensor& x, const Pass& pass) {
   const std::shared_ptr<const Network>& network = pass.part ? pass.part : network_;
   std::vector<Tensor> inputs{x};
   inputs.insert(inputs.end(), pass.inputs.begin(), pass.inputs.end());
+  // A missing input becomes an empty tensor, which fails the check below. Without replicas, only `x` is checked.
   inputs.resize(replicas_ > 0 ? network->inputs() : 1);
   for (size_t i = 0; i < inputs.size(); ++i) {
     Tensor& input = inputs[i];

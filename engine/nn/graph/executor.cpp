@@ -16,9 +16,11 @@ class BufferPlanner {
   /// Returns the index of the smallest free buffer that is large enough, or else of the largest, or else of a new one.
   int64_t take(int64_t floats) {
     const int64_t size = in_cache_lines(floats);
-    const auto best = std::ranges::min_element(free_, {}, [&](int64_t buffer) {
-      return std::pair{sizes_[buffer] < size, std::abs(sizes_[buffer] - size)};
-    });
+    const auto misfit = [&](int64_t buffer) {  // Any buffer that is large enough fits better than one that must grow.
+      const bool is_too_small = sizes_[buffer] < size;
+      return std::pair{is_too_small, std::abs(sizes_[buffer] - size)};
+    };
+    const auto best = std::ranges::min_element(free_, {}, misfit);
     const bool needs_new_buffer = best == free_.end();
     const int64_t buffer = needs_new_buffer ? std::ssize(sizes_) : *best;
     if (needs_new_buffer) sizes_.push_back(0);
@@ -55,16 +57,20 @@ class OffsetPlanner {
     std::iota(order.begin(), order.end(), 0);
     std::ranges::stable_sort(order, std::greater(), [&](size_t i) { return arrays_[i].size; });
     std::vector<int64_t> offsets(arrays_.size() + 1);
+    int64_t& total_size = offsets.back();
     std::multimap<int64_t, const Array*> placed;  // by offset
     for (const size_t i : order) {
       const Array& array = arrays_[i];
-      for (const auto& [offset, other] : placed) {
-        if (offset >= offsets[i] + array.size) break;
+      // Move the array up past those that are alive at the same time, until it fits into the gap before the next one.
+      int64_t offset = 0;
+      for (const auto& [other_offset, other] : placed) {
+        if (offset + array.size <= other_offset) break;
         const bool lifetimes_overlap = other->begin < array.end && array.begin < other->end;
-        if (lifetimes_overlap) offsets[i] = std::max(offsets[i], offset + other->size);
+        if (lifetimes_overlap) offset = std::max(offset, other_offset + other->size);
       }
-      placed.emplace(offsets[i], &array);
-      offsets.back() = std::max(offsets.back(), offsets[i] + array.size);
+      offsets[i] = offset;
+      placed.emplace(offset, &array);
+      total_size = std::max(total_size, offset + array.size);
     }
     return offsets;
   }
@@ -94,6 +100,39 @@ void assign_gradient_offsets(PassLayout& layout, const std::vector<int64_t>& off
   layout.gradients = offsets.back();
 }
 
+/// Returns how often the memory of each value is read, by a step or as an output. Indexed by Network::Value::storage.
+std::vector<int> count_storage_readers(const Network& network) {
+  const std::vector<Network::Value>& values = network.values();
+  std::vector<int> readers(values.size());
+  for (const size_t output : network.outputs()) ++readers[values[output].storage];
+  for (const Network::Node& step : network.steps())
+    for (const size_t input : step.inputs) ++readers[values[input].storage];
+  return readers;
+}
+
+/// Returns whether the backward pass reads the memory of each value. Indexed by Network::Value::storage.
+std::vector<bool> read_by_backward(const Network& network) {
+  std::vector<bool> is_read(network.values().size());
+  for (const Network::Node& step : network.steps()) {
+    is_read[step.output] = step.traits.keeps_output;
+    const bool reads_inputs = !step.traits.discards_inputs || step.weights().size() > 0;
+    if (!reads_inputs) continue;
+    const size_t layer_inputs = step.inputs.size() - (step.has_residual ? 1 : 0);  // A residual is only added.
+    for (size_t i = 0; i < layer_inputs; ++i) is_read[network.values()[step.inputs[i]].storage] = true;
+  }
+  return is_read;
+}
+
+/// Replaces the planner's index of each output and saved value with its entry of the planner's offsets().
+void assign_activation_offsets(PassLayout& layout, const std::vector<int64_t>& offsets) {
+  for (PassLayout::Slot& slot : layout.slots) {
+    slot.y = offsets[slot.y];
+    slot.saved = offsets[slot.saved];
+    if (slot.preactivation) slot.preactivation = offsets[*slot.preactivation];
+  }
+  layout.activations = offsets.back();
+}
+
 }  // namespace
 
 PassLayout::PassLayout(const Network& network, int64_t batch, int64_t groups, bool backward)
@@ -112,22 +151,13 @@ PassLayout::PassLayout(const Network& network, int64_t batch, int64_t groups, bo
 template <class Planner>
 void PassLayout::plan_activations(const Network& network, bool backward) {
   const auto storage = [&](size_t value) { return network.values()[value].storage; };
-  std::vector<int> readers(slots.size());
-  std::vector<bool> is_kept(slots.size());  // for the backward pass
-  for (const size_t output : network.outputs()) ++readers[storage(output)];
-  for (const Network::Node& step : network.steps()) {
-    is_kept[step.output] = backward && step.traits.keeps_output;
-    for (size_t i = 0; i < step.inputs.size(); ++i) {
-      ++readers[storage(step.inputs[i])];
-      const bool is_residual = step.has_residual && i + 1 == step.inputs.size();
-      const bool backward_reads_input = !is_residual && (!step.traits.discards_inputs || step.weights().size() > 0);
-      if (backward && backward_reads_input) is_kept[storage(step.inputs[i])] = true;
-    }
-  }
+  const std::vector<int> readers = count_storage_readers(network);
+  const std::vector<bool> is_kept = backward ? read_by_backward(network) : std::vector<bool>(slots.size(), false);
 
   Planner planner;
-  std::vector<int> pending = readers;
+  std::vector<int> readers_left = readers;
   for (const Network::Node& step : network.steps()) {
+    // A step may overwrite its first input if nothing else needs it. The network's inputs belong to the caller.
     const size_t first = storage(step.inputs.front());
     const Network::Node* const producer = slots[first].step;
     const bool in_place = step.traits.in_place && producer && !producer->traits.keeps_output && readers[first] == 1;
@@ -137,57 +167,56 @@ void PassLayout::plan_activations(const Network& network, bool backward) {
       slot.saved = planner.take(floats);
       if (!backward) planner.release(slot.saved);
     }
+    // The derivative of hardswish needs its input. That of the other fused activations follows from their output.
     if (backward && step.activation.first == Activation::kHardswish)
       slot.preactivation = planner.take(batch * step.out.size());
     // Release the inputs that have no readers left. An input that is overwritten in place lives on as the output.
     for (size_t i = in_place ? 1 : 0; i < step.inputs.size(); ++i) {
       const size_t input = storage(step.inputs[i]);
-      --pending[input];
-      if (pending[input] == 0 && slots[input].step && !is_kept[input]) planner.release(slots[input].y);
+      --readers_left[input];
+      if (readers_left[input] == 0 && slots[input].step && !is_kept[input]) planner.release(slots[input].y);
     }
   }
-  // So far the slots hold the planner's indices. Replace them with offsets.
-  const std::vector<int64_t> offsets = planner.offsets();
-  for (Slot& slot : slots) {
-    slot.y = offsets[slot.y];
-    slot.saved = offsets[slot.saved];
-    if (slot.preactivation) slot.preactivation = offsets[*slot.preactivation];
-  }
-  activations = offsets.back();
+  assign_activation_offsets(*this, planner.offsets());
 }
 
 // Assigns buffers to the gradients by simulating the backward pass. Each gradient that reaches a value gets a buffer.
 // Executor::backward() adds the value's earlier gradients to that buffer, which frees theirs.
 void PassLayout::plan_gradients(const Network& network) {
   BufferPlanner planner;
-  std::map<size_t, int64_t> sums;      // for each value's storage, the buffer that holds its gradient
-  std::map<size_t, Slot*> completers;  // the last step to add to that gradient, if as its first input
-  std::vector<int64_t> finished;       // buffers that are free after the current step
-  const auto add = [&](size_t value, int64_t buffer, Slot* completer) {
+  struct GradientSum {
+    int64_t buffer;
+    Slot* last_writer;  // the last step that has added to it; null unless the value is that step's first input
+  };
+  std::map<size_t, GradientSum> sums;  // the gradient of each value so far, by its storage
+  std::vector<int64_t> free_after_step;
+  const auto add_gradient = [&](size_t value, const GradientSum& sum) {
     const size_t storage = network.values()[value].storage;
-    if (sums.contains(storage)) finished.push_back(sums[storage]);
-    sums[storage] = buffer;
-    completers[storage] = completer;
+    if (sums.contains(storage)) free_after_step.push_back(sums.at(storage).buffer);
+    sums[storage] = sum;
   };
   const auto take_buffer = [&](size_t value) { return planner.take(batch * network.values()[value].shape.size()); };
+
   for (const size_t output : network.outputs()) {
     output_gradients.push_back(take_buffer(output));
-    add(output, output_gradients.back(), nullptr);
+    add_gradient(output, {.buffer = output_gradients.back(), .last_writer = nullptr});
   }
   for (auto step = network.steps().rbegin(); step != network.steps().rend(); ++step) {
     Slot& slot = slots[step->output];
-    const int64_t dy = sums.at(step->output);
+    const int64_t dy = sums.at(step->output).buffer;
     const bool passes_dy_on = step->traits.in_place || step->has_residual;
-    if (!passes_dy_on) finished.push_back(dy);
+    if (!passes_dy_on) free_after_step.push_back(dy);
     for (size_t i = 0; i < step->inputs.size(); ++i) {
-      const bool is_dy = shares_buffer_with_dy(*step, i);
-      slot.dx.push_back(is_dy ? kInPlace : take_buffer(step->inputs[i]));
-      add(step->inputs[i], is_dy ? dy : slot.dx.back(), i == 0 ? &slot : nullptr);
+      const bool reuses_dy = shares_buffer_with_dy(*step, i);
+      const int64_t dx = reuses_dy ? dy : take_buffer(step->inputs[i]);
+      slot.dx.push_back(reuses_dy ? kInPlace : dx);
+      add_gradient(step->inputs[i], {.buffer = dx, .last_writer = i == 0 ? &slot : nullptr});
     }
-    for (const int64_t buffer : std::exchange(finished, {})) planner.release(buffer);
+    for (const int64_t buffer : std::exchange(free_after_step, {})) planner.release(buffer);
   }
-  for (const auto& [storage, slot] : completers)
-    if (slot) slot->completes_dx = true;
+
+  for (const auto& [storage, sum] : sums)
+    if (sum.last_writer) sum.last_writer->completes_dx = true;
   assign_gradient_offsets(*this, planner.offsets());
 }
 
@@ -373,6 +402,7 @@ Executor::Curvatures Executor::double_backward(const Math& math, Grads wanted,
       curvatures[&node] = c.curvature;
     }
     with_gradients(node, c, [&] {
+      // A bias does not occur in the Jacobian, so it gets no gradient here.
       for (size_t p = 0; p < c.gradients.size(); ++p)
         if (node.parameters[p].is_additive()) c.gradients[p] = {};
       node.layer->double_backward(c);

@@ -99,7 +99,9 @@ class Fuser {
 
  private:
   /// Returns the step that computes `value` if the value has exactly one reader, and null otherwise.
-  const Node* sole(size_t value) const { return readers_[value] == 1 && steps_[value] ? &*steps_[value] : nullptr; }
+  const Node* fusable_producer(size_t value) const {
+    return readers_[value] == 1 && steps_[value] ? &*steps_[value] : nullptr;
+  }
   /// Removes a step from the list, and returns it.
   Node take(const Node* step) { return *std::exchange(steps_[step->output], std::nullopt); }
   static Node with_layer(Node step, std::shared_ptr<Layer> layer) {
@@ -110,16 +112,17 @@ class Fuser {
 
   /// Fuses the activation layer `node` into the step before it, if that step supports it.
   std::optional<Node> activation(const Node& node) {
-    const Node* const before = sole(node.inputs.front());
+    const Node* const before = fusable_producer(node.inputs.front());
     if (!node.traits.activation || !before || before->activation.first != Activation::kNone) return {};
     const bool twice = network_.twice_differentiable();
+    const bool is_curved = node.traits.curvature == Curvature::kCurved;
     const bool reads_input = node.traits.activation->first == Activation::kHardswish;  // in its backward pass
-    if (before->traits.fuses == Fuses::kEpilogue) {
-      // An epilogue has no second-order rule for a curved activation.
-      if (twice && node.traits.curvature == Curvature::kCurved) return {};
-    } else if (twice || reads_input || before->traits.fuses == Fuses::kNothing) {
-      return {};
-    }
+    if (before->traits.fuses == Fuses::kNothing) return {};
+    // An epilogue has no second-order rule for a curved activation.
+    const bool has_epilogue = before->traits.fuses == Fuses::kEpilogue;
+    if (has_epilogue && twice && is_curved) return {};
+    // A step without an epilogue, such as batch norm, has none for any activation, and saves no preactivation.
+    if (!has_epilogue && (twice || reads_input)) return {};
     Node step = take(before);
     step.activation = *node.traits.activation;
     step.traits.keeps_output |= !reads_input;
@@ -133,7 +136,7 @@ class Fuser {
         !std::ranges::all_of(node.inputs, is_whole))
       return {};
     for (const size_t i : {0, 1}) {
-      const Node* const before = sole(node.inputs[i]);
+      const Node* const before = fusable_producer(node.inputs[i]);
       if (!before || before->traits.fuses != Fuses::kEpilogue) continue;
       // An epilogue adds only one residual, and does so before its activation.
       if (before->has_residual || before->activation.first != Activation::kNone) continue;
@@ -147,23 +150,24 @@ class Fuser {
 
   /// Turns a 2 x 2 box blur into a Blur step, or merges a second box blur or a constant factor into the preceding Blur.
   std::optional<Node> blur(const Node& node) {
-    const Node* const before = sole(node.inputs.front());
-    const auto* const first = before ? dynamic_cast<const Blur*>(before->layer.get()) : nullptr;
-    const auto extended = [&](int64_t order, double scale) {
-      auto layer = std::make_shared<Blur>(first->order + order, first->scale * static_cast<float>(scale));
-      return with_layer(take(before), std::move(layer));
+    const Node* const before = fusable_producer(node.inputs.front());
+    const auto* const earlier = before ? dynamic_cast<const Blur*>(before->layer.get()) : nullptr;
+    const auto replace_earlier = [&](int64_t order, float scale) {
+      return with_layer(take(before), std::make_shared<Blur>(order, scale));
     };
-    if (first && node.traits.computes == Computes::kMultiple) return extended(0, node.traits.factor);
+    if (earlier && node.traits.computes == Computes::kMultiple)
+      return replace_earlier(earlier->order, earlier->scale * static_cast<float>(node.traits.factor));
     if (node.traits.computes != Computes::kBoxBlur) return {};
-    return first && first->order == 1 ? extended(1, 1) : with_layer(node, std::make_shared<Blur>(1, 1.f));
+    if (earlier && earlier->order == 1) return replace_earlier(/*order=*/2, earlier->scale);
+    return with_layer(node, std::make_shared<Blur>(/*order=*/1, /*scale=*/1.f));
   }
 
   /// Fuses the frozen block x * hardsigmoid(expand(relu(reduce(global_mean(x))))), of which `node` is the product.
   std::optional<Node> squeeze_excitation(const Node& node) {
     if (node.traits.computes != Computes::kProduct || node.inputs.size() != 2 || network_.twice_differentiable())
       return {};
-    const auto before = [&](const Node* step) { return step ? sole(step->inputs.front()) : nullptr; };
-    const Node* const gate = sole(node.inputs[1]);
+    const auto before = [&](const Node* step) { return step ? fusable_producer(step->inputs.front()) : nullptr; };
+    const Node* const gate = fusable_producer(node.inputs[1]);
     const Node* const expand = before(gate);
     const Node* const reduce = before(expand);
     const Node* const pool = before(reduce);
@@ -182,7 +186,7 @@ class Fuser {
     if (gate->traits.computes != Computes::kHardsigmoid || gate->out != pool->out) return {};
     Node step = with_layer(node, std::make_shared<SqueezeExcitation>(reduce->out.channels));
     step.spec = reduce->spec;
-    step.inputs.pop_back();
+    step.inputs.pop_back();  // The step computes the gate itself, so only x remains.
     for (const Node* part : {reduce, expand}) {
       std::ranges::copy(part->parameters, std::back_inserter(step.parameters));
       std::ranges::copy(part->offsets, std::back_inserter(step.offsets));

@@ -138,6 +138,7 @@ LayerSpec parse_table(const nlohmann::json& table, const std::string& path, int6
   spec.table = std::make_shared<nlohmann::json>();
   for (const auto& [key, value] : table.items()) {
     const bool takes_layers = std::ranges::count(kind.list_keys, key) > 0;
+    // Nested lists start empty in the table. Building the network fills them in, with their layers' defaults.
     (*spec.table)[key] = takes_layers ? nlohmann::json::array() : value;
     if (parse_common_argument(spec, key, value)) continue;
     if (takes_layers) {
@@ -148,6 +149,7 @@ LayerSpec parse_table(const nlohmann::json& table, const std::string& path, int6
     if (holds_layers)
       fail(ErrorCode::kUsage, "{}: \"{}\" is a list of layers, but {} takes {}", spec.where, key, type,
            kind.list_keys.empty() ? "none" : format_list(kind.list_keys));
+    // The word "heads", as in "linear heads", stands for the number of outputs that the discriminator needs.
     if (value == "heads") (*spec.table)[key] = heads;
     spec.set(key, (*spec.table)[key]);
   }

@@ -56,11 +56,45 @@ bool is_redundant(const SafeTensor& tensor) {
   return tensor.floats() == blur_filter();
 }
 
+/// Returns the prefix under which `file` holds the parameters of `network`: `prefix`, or a longer one. Throws
+/// Error(kData) if a tensor is missing or unexpected, like load_state_dict() with strict=True.
+std::string match_tensor_names(const SafetensorsFile& file, const std::string& path, const Network& network,
+                               std::string prefix) {
+  std::set<std::string> expected;
+  std::set<std::string> found;
+  for (const Network::Node& node : network.nodes())
+    for (const Parameter& parameter : node.parameters)
+      if (!node.spec.values) expected.insert(node.name_of(parameter));
+  for (const SafeTensor& tensor : file.tensors())
+    if (tensor.name.starts_with(prefix) && !is_redundant(tensor)) found.insert(tensor.name);
+  // Detect a further prefix, such as "module.", by comparing the first name of each sorted set.
+  if (!found.empty() && !expected.empty() && found.begin()->ends_with("." + *expected.begin()))
+    prefix = found.begin()->substr(0, found.begin()->size() - expected.begin()->size());
+  // Remove the matching names from both sets. That leaves the missing and the unexpected tensors.
+  std::erase_if(expected, [&](const std::string& name) { return found.erase(prefix + name); });
+  const auto summarize = [](const std::set<std::string>& names) {
+    return names.empty() ? "none" : fmt::format("{}, such as \"{}\"", names.size(), *names.begin());
+  };
+  if (std::ranges::any_of(found, [](const std::string& name) { return name.ends_with(".weight_orig"); }))
+    fail(ErrorCode::kData,
+         "{} is from PyTorch's older spectral_norm; rename weight_orig, weight_u and weight_v to "
+         "parametrizations.weight.original, .0._u and .0._v",
+         path);
+  if (!expected.empty() || !found.empty())
+    fail(ErrorCode::kData,
+         "{} does not fit the {}. Missing tensors: {}. Unexpected ones: {}. Give each layer the name of its module, as "
+         "in \"linear 10 name=fc1\", and pass a prefix if the file holds several models",
+         path, network.name(), summarize(expected), summarize(found));
+  return prefix;
+}
+
 }  // namespace
 
 FileKind model_kind(const Network& network) {
-  const size_t inputs = network.input().flat() + takes_image_condition(network);
-  return network.inputs() == inputs && network.output().size() > 1 ? FileKind::kGenerator : FileKind::kModel;
+  // A generator takes a latent vector, an image as its condition, or both, and returns more than a score.
+  const size_t generator_inputs = (network.input().flat() ? 1 : 0) + (takes_image_condition(network) ? 1 : 0);
+  const bool is_generator = network.inputs() == generator_inputs && network.output().size() > 1;
+  return is_generator ? FileKind::kGenerator : FileKind::kModel;
 }
 
 ModelMetadata describe_model(const Network& network) {
@@ -138,34 +172,12 @@ GeneratorWeights read_model_file(const std::string& path, const Network& network
          path);
   const SafetensorsFile file = SafetensorsFile::open(path);
   file.verify();
-  std::set<std::string> expected;
-  std::set<std::string> found;
-  for (const Network::Node& node : network.nodes())
-    for (const Parameter& parameter : node.parameters)
-      if (!node.spec.values) expected.insert(node.name_of(parameter));
-  for (const SafeTensor& tensor : file.tensors())
-    if (tensor.name.starts_with(prefix) && !is_redundant(tensor)) found.insert(tensor.name);
-  // Detect a further prefix, such as "module.", by comparing the first name of each sorted set.
-  if (!found.empty() && !expected.empty() && found.begin()->ends_with("." + *expected.begin()))
-    prefix = found.begin()->substr(0, found.begin()->size() - expected.begin()->size());
-  // Remove the matching names from both sets. That leaves the missing and the unexpected tensors.
-  std::erase_if(expected, [&](const std::string& name) { return found.erase(prefix + name); });
-  const auto summarize = [](const std::set<std::string>& names) {
-    return names.empty() ? "none" : fmt::format("{}, such as \"{}\"", names.size(), *names.begin());
-  };
-  if (std::ranges::any_of(found, [](const std::string& name) { return name.ends_with(".weight_orig"); }))
-    fail(ErrorCode::kData,
-         "{} is from PyTorch's older spectral_norm; rename weight_orig, weight_u and weight_v to "
-         "parametrizations.weight.original, .0._u and .0._v",
-         path);
-  if (!expected.empty() || !found.empty())
-    fail(ErrorCode::kData,
-         "{} does not fit the {}. Missing tensors: {}. Unexpected ones: {}. Give each layer the name of its module, as "
-         "in \"linear 10 name=fc1\", and pass a prefix if the file holds several models",
-         path, network.name(), summarize(expected), summarize(found));
+  prefix = match_tensor_names(file, path, network, prefix);
+
   GeneratorWeights model;
   from_torch(network, file, model.weights, model.state, prefix);
   if (!model.is_finite()) fail(ErrorCode::kData, "{} has a weight that is NaN or infinite", path);
+  // Frozen parameters belong to the network, which other models share, so the file may only repeat them.
   for (const TorchArray& array : frozen_to_torch(network))
     if (file.at(prefix + array.name).floats() != array.values)
       fail(ErrorCode::kData,

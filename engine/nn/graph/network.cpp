@@ -63,7 +63,8 @@ class Network::Builder final : public GraphBuilder {
     }
     declare(layers, nullptr);
     nlohmann::json complete;  // the layer list with all defaults filled in
-    const Value last = add_layers(layers, 0, "", false, complete);
+    const Value last = add_layers(layers, /*value=*/0, /*prefix=*/"", /*frozen=*/false, complete);
+    // An entry is null for a layer that was not parsed from a list. Such a network cannot be written as one.
     if (std::ranges::none_of(complete, &nlohmann::json::is_null)) network.layer_list_ = json_text(complete);
     // The last layer's output is always the first output of the network.
     std::erase(network.outputs_, last);
@@ -83,27 +84,9 @@ class Network::Builder final : public GraphBuilder {
     const LayerKind& kind = layer_kind(spec.type, spec.where);
     if (spec.lists.contains("branches.0")) {
       if (inputs.size() > 1) fail(ErrorCode::kUsage, "{}: expected \"inputs\" or \"branches\", got both", spec.where);
-      const Value input = inputs.front();
-      inputs.clear();
-      // The outputs of the branches become the layer's inputs.
-      while (true) {
-        const std::string key = fmt::format("branches.{}", inputs.size());
-        if (!spec.lists.contains(key)) break;
-        inputs.push_back(add_list(spec, key, input));
-      }
+      inputs = add_branches(spec, inputs.front());
     }
-    const bool takes_several = kind.inputs == LayerKind::kSeveral;
-    const bool has_right_count = takes_several ? inputs.size() >= 2 : std::ssize(inputs) == kind.inputs;
-    if (!has_right_count) {
-      const std::string count = takes_several ? "at least 2" : std::to_string(kind.inputs);
-      const std::string expected = kind.inputs == 1
-                                       ? "one input"
-                                       : fmt::format("{} \"inputs\" (names) or \"branches\" (lists of layers)", count);
-      fail(ErrorCode::kUsage, "{}: expected {}, got {}", spec.where, expected, inputs.size());
-    }
-    constexpr size_t kMaxInputs = 64;
-    if (inputs.size() > kMaxInputs)
-      fail(ErrorCode::kUsage, "{}: expected at most {} inputs, got {}", spec.where, kMaxInputs, inputs.size());
+    check_input_count(spec, kind, inputs.size());
     spec.shapes.clear();
     for (const Value input : inputs) spec.shapes.push_back(shape(input));
     spec.in = spec.shapes.front();
@@ -154,6 +137,32 @@ class Network::Builder final : public GraphBuilder {
   }
 
  private:
+  /// Adds the lists "branches.0", "branches.1", ... of `spec`, which all start from `input`, and returns their outputs.
+  std::vector<Value> add_branches(const LayerSpec& spec, Value input) {
+    std::vector<Value> outputs;
+    while (true) {
+      const std::string key = fmt::format("branches.{}", outputs.size());
+      if (!spec.lists.contains(key)) return outputs;
+      outputs.push_back(add_list(spec, key, input));
+    }
+  }
+
+  /// Throws Error(kUsage) unless a layer of this `kind` takes `given` inputs.
+  static void check_input_count(const LayerSpec& spec, const LayerKind& kind, size_t given) {
+    const bool takes_several = kind.inputs == LayerKind::kSeveral;
+    const bool has_right_count = takes_several ? given >= 2 : static_cast<int64_t>(given) == kind.inputs;
+    if (!has_right_count) {
+      const std::string count = takes_several ? "at least 2" : std::to_string(kind.inputs);
+      const std::string expected = kind.inputs == 1
+                                       ? "one input"
+                                       : fmt::format("{} \"inputs\" (names) or \"branches\" (lists of layers)", count);
+      fail(ErrorCode::kUsage, "{}: expected {}, got {}", spec.where, expected, given);
+    }
+    constexpr size_t kMaxInputs = 64;
+    if (given > kMaxInputs)
+      fail(ErrorCode::kUsage, "{}: expected at most {} inputs, got {}", spec.where, kMaxInputs, given);
+  }
+
   /// Checks that layer names are unique, and records the names and each layer's implicit inputs. look_up() needs these
   /// to tell a forward reference from a cycle in its error message.
   void declare(const std::vector<LayerSpec>& layers, const LayerSpec* parent) {
@@ -200,6 +209,18 @@ class Network::Builder final : public GraphBuilder {
          nearest(name, known), format_list(known));
   }
 
+  /// Returns the arguments in `table` that `entry` has stated, or that are options of its type. Code that is shared
+  /// between layer types may have recorded defaults of other options too.
+  static nlohmann::json own_arguments(const LayerSpec& entry, const nlohmann::json& table) {
+    const LayerKind& kind = layer_kind(entry.type, entry.where);
+    nlohmann::json arguments;
+    for (const auto& [key, argument] : table.items()) {
+      const bool is_option = std::ranges::count(kind.numbers, key) + std::ranges::count(kind.texts, key) > 0;
+      if (entry.table->contains(key) || is_option) arguments[key] = argument;
+    }
+    return arguments;
+  }
+
   /// Adds `layers` in sequence, starting from `value`, and returns the last output. Appends each layer's table, with
   /// the defaults that the layer has used, to the JSON list `complete`.
   Value add_layers(const std::vector<LayerSpec>& layers, Value value, const std::string& prefix, bool frozen,
@@ -211,17 +232,13 @@ class Network::Builder final : public GraphBuilder {
       spec.prefix = prefix + (entry.name.empty() ? std::to_string(index) : entry.name) + ".";
       std::vector<Value> inputs;
       for (const std::string& name : entry.inputs) inputs.push_back(look_up(name, entry));
+      // The layer writes the defaults that it uses into a copy of its table.
       spec.records_defaults = entry.table != nullptr;
       const auto table = std::make_shared<nlohmann::json>(entry.table ? *entry.table : nlohmann::json());
       spec.table = table;
       value = add(std::move(spec), inputs.empty() ? std::vector{value} : inputs);
-      const LayerKind& kind = layer_kind(entry.type, entry.where);
-      nlohmann::json& recorded = complete.emplace_back();
-      // Code that is shared between layer types may have recorded defaults of options that this type does not have.
-      for (const auto& [key, argument] : table->items()) {
-        const bool is_option = std::ranges::count(kind.numbers, key) + std::ranges::count(kind.texts, key) > 0;
-        if (entry.table->contains(key) || is_option) recorded[key] = argument;
-      }
+      complete.push_back(own_arguments(entry, *table));
+      // A leading class embedding is the module "embedding" in PyTorch, outside the nn.Sequential, so it has no index.
       const bool is_unnamed_first = &entry == &layers.front() && entry.name.empty();
       if (is_unnamed_first && nodes_.back().traits.input_embedding)
         nodes_.back().spec.prefix = prefix + "embedding.";
@@ -255,23 +272,8 @@ class Network::Builder final : public GraphBuilder {
     return parameter.trained() ? network_.parameters_ : network_.state_;
   }
 
-  /// Validates `node`, assigns the offsets of its parameters, and records what its output depends on.
-  void finish(Node& node) {
-    LayerTraits& traits = node.traits;
-    const Value input = node.inputs.front();
-    if (network_.twice_differentiable() && !traits.view && traits.curvature == Curvature::kUnknown)
-      fail(ErrorCode::kUsage,
-           "{} has no second-order rule, which gradient penalties need; remove the layer or the penalty, or give the "
-           "layer a rule (see Layer::jvp())",
-           node.spec.where);
-    if (node.spec.frozen) traits.random = traits.stateful = traits.outer_product = false;
-    node.draw = random_layers_;
-    random_layers_ += traits.random;
-    if (random_layers_ > kMaxRandomLayers)
-      fail(ErrorCode::kUsage, "the {} has more than {} random layers", network_.name_, kMaxRandomLayers);
-    network_.takes_labels_ |= traits.classes > 0;
-
-    node.parameters = node.layer->parameters(node.in);
+  /// Throws Error(kUsage) if `node` has an "init_gain" that would have no effect, or that it cannot work with.
+  static void check_init_gain(const Node& node) {
     const auto uses_init_gain = [](const Parameter& p) {
       return !p.init && (p.role == Parameter::Role::kWeight || p.role == Parameter::Role::kTable);
     };
@@ -282,6 +284,10 @@ class Network::Builder final : public GraphBuilder {
     if (node.spec.init_gain == 0 && node.spec.flag("spectral_norm", false))
       fail(ErrorCode::kUsage, "{}: spectral normalization cannot divide weights of 0; raise \"init_gain\"",
            node.spec.where);
+  }
+
+  /// Gives each parameter of `node` the next offset in its arena, and claims its key in the state_dict.
+  void place_parameters(Node& node) {
     for (Parameter& parameter : node.parameters) {
       parameter.frozen = node.spec.frozen;
       if (parameter.to_torch.empty())
@@ -295,6 +301,28 @@ class Network::Builder final : public GraphBuilder {
         fail(ErrorCode::kUsage, "{}: another layer also has a parameter \"{}\"; choose another name", node.spec.where,
              node.name_of(parameter));
     }
+  }
+
+  /// Validates `node`, assigns the offsets of its parameters, and records what its output depends on.
+  void finish(Node& node) {
+    LayerTraits& traits = node.traits;
+    const Value input = node.inputs.front();
+    if (network_.twice_differentiable() && !traits.view && traits.curvature == Curvature::kUnknown)
+      fail(ErrorCode::kUsage,
+           "{} has no second-order rule, which gradient penalties need; remove the layer or the penalty, or give the "
+           "layer a rule (see Layer::jvp())",
+           node.spec.where);
+    // A frozen layer always runs in evaluation mode, and takes no optimizer step.
+    if (node.spec.frozen) traits.random = traits.stateful = traits.outer_product = false;
+    node.draw = random_layers_;
+    random_layers_ += traits.random;
+    if (random_layers_ > kMaxRandomLayers)
+      fail(ErrorCode::kUsage, "the {} has more than {} random layers", network_.name_, kMaxRandomLayers);
+    network_.takes_labels_ |= traits.classes > 0;
+
+    node.parameters = node.layer->parameters(node.in);
+    check_init_gain(node);
+    place_parameters(node);
 
     Network::Value& output = values_[node.output];
     if (traits.view) output.storage = values_[input].storage;
@@ -333,7 +361,7 @@ Network::Network(std::shared_ptr<const Network> whole, const std::vector<size_t>
     values_.push_back({whole->values_[value].name, whole->values_[value].shape, values_.size(), gets_gradient});
   };
   add_input(0, whole->values_[0].depends_on_input);
-  for (const size_t value : given) add_input(value, true);
+  for (const size_t value : given) add_input(value, /*gets_gradient=*/true);
 
   // Walk the graph backward to find the values that the outputs need.
   std::set<size_t> needed(outputs.begin(), outputs.end());
@@ -343,9 +371,10 @@ Network::Network(std::shared_ptr<const Network> whole, const std::vector<size_t>
   for (auto node = whole->nodes_.rbegin(); node != whole->nodes_.rend(); ++node)
     if (is_computed(*node)) needed.insert(node->inputs.begin(), node->inputs.end());
   // Add the other inputs of `whole`, up to the last one that is needed.
-  const auto end_of_needed_inputs = needed.lower_bound(whole->inputs());
-  for (size_t value = 1; needed.lower_bound(value) != end_of_needed_inputs; ++value)
-    add_input(value, whole->values_[value].depends_on_input);
+  size_t last_needed_input = 0;
+  for (size_t value = 1; value < whole->inputs(); ++value)
+    if (needed.contains(value)) last_needed_input = value;
+  for (size_t value = 1; value <= last_needed_input; ++value) add_input(value, whole->values_[value].depends_on_input);
   // Copy the needed nodes, and renumber their values.
   for (Node node : whole->nodes_) {
     if (!is_computed(node)) continue;
@@ -354,6 +383,7 @@ Network::Network(std::shared_ptr<const Network> whole, const std::vector<size_t>
     node.output = renumbered[node.output] = values_.size();
     output.storage = node.traits.view ? values_[node.inputs.front()].storage : node.output;
     takes_labels_ |= node.traits.classes > 0;
+    // The part keeps the offsets of `whole`, so it spans all of an arena if it uses any of it.
     if (output.depends_on_weights) parameters_ = whole->parameters_;
     if (!node.spec.frozen) state_ = whole->state_;
     values_.push_back(std::move(output));

@@ -60,22 +60,23 @@ class MatMul final : public BilinearLayer {
 GraphBuilder::Value attend(const LayerSpec& spec, const std::vector<GraphBuilder::Value>& inputs, GraphBuilder& graph) {
   using Value = GraphBuilder::Value;
   const int64_t heads = spec.integer("num_heads", 1);
-  const int64_t parts = inputs.size() == 1 ? 3 : 1;  // how many of q, k and v each input holds
-  const std::vector<int64_t> swap{0, 2, 1, 3};       // exchanges the axes of the pixels and the heads
+  const bool is_packed = inputs.size() == 1;
+  const int64_t parts = is_packed ? 3 : 1;      // how many of q, k and v each input holds
+  const std::vector<int64_t> swap{0, 2, 1, 3};  // exchanges the axes of the pixels and the heads
   const auto rearrange = [&](Value x, std::vector<Rearrangement::Axis> axes, const Shape& out,
                              Rearrangement::ToOnnx to_onnx) {
     return graph.add(spec, std::make_unique<Rearrangement>(std::move(axes), swap, out, std::move(to_onnx)), {x});
   };
   // Extracts the query (index 0), the key (1) or the value (2) as [heads, pixels, features per head].
   const auto split_heads = [&](int64_t index) {
-    const Value x = inputs[index % inputs.size()];
+    const Value x = is_packed ? inputs[0] : inputs[index];
     const Shape shape = graph.shape(x);
     const int64_t pixels = shape.height * shape.width;
     const int64_t channels = shape.channels / parts;
     const int64_t features = channels / heads;
     if (channels % heads != 0)
       fail(ErrorCode::kUsage, "{}: {} channels are not divisible into {} heads", spec.where, channels, heads);
-    const int64_t first = index % parts * heads;  // first head of this part in a packed input
+    const int64_t first = is_packed ? index * heads : 0;  // first head of this part within x
     const auto to_onnx = [=](const OnnxContext& o, const std::string& image) {
       // Remember the query's height and width, which the result gets back.
       if (index == 0) o.graph.alias(o.prefix + "/size", o.node("Shape", {image}, {{"start", 2}}));
@@ -94,8 +95,8 @@ GraphBuilder::Value attend(const LayerSpec& spec, const std::vector<GraphBuilder
   const Value k = split_heads(1);
   const Value v = split_heads(2);
   const double scale = spec.number("scale", 1 / std::sqrt(static_cast<double>(graph.shape(q).channels)));
-  const Value weights = graph.add(part_of(spec, "softmax", {{"scale", scale}}), {matmul(q, k, true)});
-  const Value y = matmul(weights, v, false);
+  const Value weights = graph.add(part_of(spec, "softmax", {{"scale", scale}}), {matmul(q, k, /*transposed=*/true)});
+  const Value y = matmul(weights, v, /*transposed=*/false);
   const Shape shape = graph.shape(y);
   // Concatenate the heads along the channels again.
   const auto to_onnx = [swap](const OnnxContext& o, const std::string& x) {

@@ -144,6 +144,12 @@ class BatchNorm : public Normalization {
   }
 
  protected:
+  // Indices into LayerContext::parameters.
+  static constexpr size_t kWeight = 0;
+  static constexpr size_t kBias = 1;
+  static constexpr size_t kRunningMean = 2;
+  static constexpr size_t kRunningVar = 3;
+
   /// Queues batch normalization of c.x into `y`, with the scale `gamma` and the shift `beta`, which may be null.
   void normalize(const LayerContext& c, const StridedPtr<float>& y, const StridedPtr<float>& gamma,
                  const StridedPtr<float>& beta) const {
@@ -156,8 +162,8 @@ class BatchNorm : public Normalization {
                                 .y = y,
                                 .gamma = gamma,
                                 .beta = beta,
-                                .running_mean = c.parameters[2],
-                                .running_var = c.parameters[3],
+                                .running_mean = c.parameters[kRunningMean],
+                                .running_var = c.parameters[kRunningVar],
                                 .saved = c.saved,
                                 .momentum = c.calibration_momentum > 0 ? c.calibration_momentum : momentum_,
                                 .epsilon = epsilon_,
@@ -188,13 +194,13 @@ class BatchNorm : public Normalization {
     const Math math = c.math();
     const View factor = math.temporary({to.shape.channels});
     c.device.run(ops::Fill{c.replicas, to.shape.channels, factor.data, epsilon_});
-    math.add(factor, View(c.parameters[3], factor.sizes));
+    math.add(factor, View(c.parameters[kRunningVar], factor.sizes));
     math.assign(factor, apply(Function::kRsqrt, factor) * (gamma ? View(gamma, factor.sizes) : View()));
     math.assign(to, from * factor);
   }
-  static int64_t rows(const LayerContext& c, int64_t groups) {
-    return c.batch / groups * c.x.shape.height * c.x.shape.width;
-  }
+  static int64_t pixels_per_sample(const LayerContext& c) { return c.x.shape.height * c.x.shape.width; }
+  /// Returns the number of pixels in each of `groups` equal parts of the batch.
+  static int64_t rows(const LayerContext& c, int64_t groups) { return c.batch / groups * pixels_per_sample(c); }
   Statistics statistics(const LayerContext& c) const override {
     const int64_t C = c.x.shape.channels;
     return {{c.groups, rows(c, c.groups), C}, View(c.saved, {c.groups, 2, C}), 1};
@@ -262,13 +268,13 @@ class ConditionalBatchNorm final : public BatchNorm {
   std::vector<Parameter> parameters(const Shape& in) const override {
     std::vector<Parameter> list = BatchNorm::parameters(in);
     // The weight and the bias become tables with a row per class. The running statistics move to the module "norm".
-    list[0].name = "gain.weight";
-    list[1].name = "shift.weight";
-    for (size_t i : {0, 1}) {
+    list[kWeight].name = "gain.weight";
+    list[kBias].name = "shift.weight";
+    for (size_t i : {kWeight, kBias}) {
       list[i].dims = {classes_, in.channels};
       list[i].to_torch = {0, 1};
     }
-    for (size_t i : {2, 3}) list[i].name = "norm." + list[i].name;
+    for (size_t i : {kRunningMean, kRunningVar}) list[i].name = "norm." + list[i].name;
     return list;
   }
   LayerTraits traits(const Shape& in) const override {
@@ -313,7 +319,7 @@ class ConditionalBatchNorm final : public BatchNorm {
   /// Computes y = h * gain[label] + shift[label] for the normalized input `h`. `shift` may be null.
   void embed(const LayerContext& c, const StridedPtr<float>& h, const Tensor& y, const StridedPtr<float>& shift) const {
     c.device.run(ops::Embedding{.replicas = c.replicas,
-                                .batch = rows(c, 1),
+                                .batch = c.batch * pixels_per_sample(c),
                                 .cols = c.x.shape.channels,
                                 .classes = classes_,
                                 .labels = c.labels,
@@ -321,14 +327,14 @@ class ConditionalBatchNorm final : public BatchNorm {
                                 .x = h,
                                 .y = y.block(),
                                 .intra_op = c.intra_op,
-                                .pixels = rows(c, c.batch),
+                                .pixels = pixels_per_sample(c),
                                 .shift = shift});
   }
   /// Backpropagates c.dy through embed(): writes `dh` unless it is null, and the tables' gradients if they are wanted.
   void embed_backward(const LayerContext& c, const StridedPtr<float>& h, const Tensor& dh) const {
     const bool param_grads = !c.gradients.empty();
     c.device.run(ops::EmbeddingGrad{.replicas = c.replicas,
-                                    .batch = rows(c, 1),
+                                    .batch = c.batch * pixels_per_sample(c),
                                     .cols = c.x.shape.channels,
                                     .classes = classes_,
                                     .labels = c.labels,
@@ -338,7 +344,7 @@ class ConditionalBatchNorm final : public BatchNorm {
                                     .dtable = param_grads ? c.gradients[0] : StridedPtr<float>{},
                                     .dx = dh.block(),
                                     .intra_op = c.intra_op,
-                                    .pixels = rows(c, c.batch),
+                                    .pixels = pixels_per_sample(c),
                                     .dshift = param_grads ? c.gradients[1] : StridedPtr<float>{}});
   }
   StridedPtr<float> normalized(const LayerContext& c) const {
@@ -403,7 +409,7 @@ class DomainBatchNorm final : public BatchNorm {
     math.assign(c.y, c.x);
     math.add(c.y, -1 * Factor(lookup(c, kRunningMean)));
     math.assign(c.y, c.y * gain(c));
-    math.add(c.y, View(c.parameters[1], {C}));
+    math.add(c.y, View(c.parameters[kBias], {C}));
   }
   void backward(const LayerContext& c) const override {
     if (c.training)
@@ -421,10 +427,7 @@ class DomainBatchNorm final : public BatchNorm {
   }
 
  private:
-  // Indices into LayerContext::parameters.
-  static constexpr size_t kRunningMean = 2;
-  static constexpr size_t kRunningVar = 3;
-  static constexpr size_t kRunningCount = 4;
+  static constexpr size_t kRunningCount = 4;  // index into LayerContext::parameters
 
   static void clear(const LayerContext& c, const Tensor& t) {
     if (t) c.device.run(ops::Fill{c.replicas, t.size_per_replica(), t.block()});
@@ -450,7 +453,7 @@ class DomainBatchNorm final : public BatchNorm {
     const Math math = c.math();
     const int64_t B = c.batch;
     const int64_t C = c.x.shape.channels;
-    const int64_t pixels = rows(c, B);
+    const int64_t pixels = pixels_per_sample(c);
     const View mean(c.parameters[kRunningMean], {domains_, C});
     const View var(c.parameters[kRunningVar], mean.sizes);
     const View x(c.x.block(), {B, pixels, C});
@@ -460,14 +463,23 @@ class DomainBatchNorm final : public BatchNorm {
     math.add(weights, c.calibration_momentum * Factor(one_hot(c)));
     math.add(var, mean * mean);  // `var` holds the mean square until the end.
     math.assign(count, (1 - c.calibration_momentum) * Factor(count));
-    // Accumulate the weighted sums of x in `mean`, and of x * x in `var`.
-    for (const auto& [moment, factor] : {std::pair(mean, View()), std::pair(var, x)}) {
+    // Turns the old average `moment` into a weighted sum, and adds each sample's mean of x * factor to it.
+    const auto add_samples = [&](const View& moment, const View& factor) {
       math.assign(moment, moment * count);
       math.add(moment, weights * math.evaluate({B, 1, C}, 1.f / static_cast<float>(pixels) * Factor(x) * factor));
-    }
+    };
+    add_samples(mean, /*factor=*/View());  // A null view counts as 1.
+    add_samples(var, /*factor=*/x);
     math.add(count, weights);
-    // Divide both sums by the new count, by multiplying each twice with 1 / sqrt(count).
-    for (const View& moment : {mean, mean, var, var}) math.assign(moment, apply(Function::kRsqrt, count) * moment);
+
+    const auto divide_by_count = [&](const View& sum) {  // by multiplying twice with 1 / sqrt(count)
+      math.assign(sum, apply(Function::kRsqrt, count) * sum);
+      math.assign(sum, apply(Function::kRsqrt, count) * sum);
+    };
+    divide_by_count(mean);
+    divide_by_count(var);
+
+    // The variance is the mean square minus the squared mean, which rounding may make negative.
     math.add(var, -1 * Factor(mean) * mean);
     math.assign(var, apply(Function::kRelu, var));
   }

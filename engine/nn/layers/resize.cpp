@@ -28,7 +28,7 @@ class Resize final : public Layer {
 
   void forward(const LayerContext& c) const override {
     const Shape& s = c.x.shape;
-    if (const int64_t f = repeats(s))
+    if (const int64_t f = repeat_factor(s))
       c.device.run(ops::Upsample{.replicas = c.replicas,
                                  .batch = c.batch,
                                  .height = s.height,
@@ -39,11 +39,11 @@ class Resize final : public Layer {
                                  .y = c.y.block(),
                                  .intra_op = c.intra_op});
     else
-      c.device.run(op(c.x, c.y, false, c.intra_op));
+      c.device.run(op(c.x, c.y, /*backwards=*/false, c.intra_op));
   }
   void backward(const LayerContext& c) const override {
     const Shape& s = c.x.shape;
-    if (const int64_t f = repeats(s))
+    if (const int64_t f = repeat_factor(s))
       c.device.run(ops::UpsampleGrad{.replicas = c.replicas,
                                      .batch = c.batch,
                                      .height = s.height,
@@ -54,7 +54,7 @@ class Resize final : public Layer {
                                      .dx = c.dx.block(),
                                      .intra_op = c.intra_op});
     else
-      c.device.run(op(c.dx, c.dy, true, c.intra_op));
+      c.device.run(op(c.dx, c.dy, /*backwards=*/true, c.intra_op));
   }
 
   std::string to_onnx(const OnnxContext& o) const override {
@@ -67,7 +67,7 @@ class Resize final : public Layer {
             : OnnxGraph::Attributes{
                   {"mode", "nearest"}, {"coordinate_transformation_mode", "asymmetric"}, {"nearest_mode", "floor"}};
     // An integer scale factor works for any input size.
-    const auto scale = static_cast<float>(factor_ > 0 ? factor_ : repeats(o.in));
+    const auto scale = static_cast<float>(factor_ > 0 ? factor_ : repeat_factor(o.in));
     if (scale > 0) return o.from_image(o.node("Resize", {x, "", o.floats({1, 1, scale, scale}, {4})}, attributes));
     if (interpolates) {
       const std::string sizes = o.node(
@@ -86,7 +86,7 @@ class Resize final : public Layer {
 
  private:
   /// Returns f if the layer repeats each pixel f x f times, and otherwise 0.
-  int64_t repeats(const Shape& in) const {
+  int64_t repeat_factor(const Shape& in) const {
     const int64_t f = size_.height / in.height;
     return mode_ == Mode::kNearest && size_ == Size2d(f * in.height, f * in.width) ? f : 0;
   }

@@ -27,19 +27,24 @@ class SpectralNorm final : public Layer {
   std::vector<Parameter> parameters(const Shape& in) const override {
     std::vector<Parameter> list = layer_->parameters(in);
     list.front() = weight_;
+    list.front().name = "parametrizations.weight.original";
+
     Parameter u = weight_;
-    Parameter v = weight_;
     u.name = "parametrizations.weight.0._u";
     u.role = Parameter::Role::kSingularU;
     u.dims = {u.dims.back()};
     u.to_torch = {0};
+    u.flat = true;
+    list.push_back(u);
+
+    // v has the weight's axes except the last, so that it is permuted to PyTorch's order in the same way.
+    Parameter v = weight_;
     v.name = "parametrizations.weight.0._v";
     v.role = Parameter::Role::kSingularV;
     v.dims.pop_back();
-    std::erase(v.to_torch, std::ssize(v.dims));
-    u.flat = v.flat = true;
-    list.front().name = "parametrizations.weight.original";
-    list.push_back(u);
+    const int64_t removed_axis = std::ssize(v.dims);
+    std::erase(v.to_torch, removed_axis);
+    v.flat = true;
     list.push_back(v);
     return list;
   }
@@ -83,9 +88,14 @@ class SpectralNorm final : public Layer {
   void double_backward(const LayerContext& c) const override { differentiate(c, &Layer::double_backward); }
 
  private:
+  // The singular vectors are the last two parameters; see parameters().
+  static StridedPtr<float> singular_u(const LayerContext& c) { return c.parameters[c.parameters.size() - 2]; }
+  static StridedPtr<float> singular_v(const LayerContext& c) { return c.parameters.back(); }
+
   /// Calls a backward `pass` of the wrapped layer, and continues it through the normalization.
   void differentiate(const LayerContext& c, void (Layer::*pass)(const LayerContext&) const) const {
     LayerContext inner = with_normalized_weights(c);
+    // A transposed convolution writes its weight gradient in its own layout, so that goes through a temporary.
     const bool transposes = is_transposed_ && !c.gradients.empty();
     if (transposes) inner.gradients.front() = c.math().temporary({weight_.size()}).data;
     ((*layer_).*pass)(inner);
@@ -93,15 +103,13 @@ class SpectralNorm final : public Layer {
     if (transposes) c.math().assign(View(c.gradients.front(), weight_.dims), as_stored(inner.gradients.front()));
     const Matrix w = matrix();
     const StridedPtr<float> saved = saved_in(c);
-    const StridedPtr<float> u = c.parameters.end()[-2];
-    const StridedPtr<float> v = c.parameters.back();
     c.device.run(ops::SpectralGrad{.replicas = c.replicas,
                                    .rows = w.rows,
                                    .cols = w.cols,
                                    .g = c.gradients.front(),
                                    .y = saved,
-                                   .u = u,
-                                   .v = v,
+                                   .u = singular_u(c),
+                                   .v = singular_v(c),
                                    .sigma = w.sigma(saved)});
   }
 
@@ -140,8 +148,8 @@ class SpectralNorm final : public Layer {
                                    .rows = w.rows,
                                    .cols = w.cols,
                                    .w = c.parameters.front(),
-                                   .u = c.parameters.end()[-2],
-                                   .v = c.parameters.back(),
+                                   .u = singular_u(c),
+                                   .v = singular_v(c),
                                    .y = c.saved,
                                    .sigma = w.sigma(c.saved),
                                    .workspace = w.product(c.saved),

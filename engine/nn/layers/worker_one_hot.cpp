@@ -79,6 +79,7 @@ class WorkerOneHot final : public Layer {
   static View histogram(const LayerContext& c, const StridedPtr<const int32_t>& values, int64_t count, int64_t bins) {
     const View ones = filled(c, count, 1, 1);
     const View result = c.math().temporary({bins, 1});
+    // The gradient of an embedding table sums dy by label, so with dy = 1 it counts the labels.
     c.device.run(ops::EmbeddingGrad{.replicas = c.replicas,
                                     .batch = count,
                                     .cols = 1,
@@ -93,9 +94,11 @@ class WorkerOneHot final : public Layer {
 
   /// Outputs the one-hot vector of each replica's worker, and adds the batch to that worker's counts for each class.
   void count(const LayerContext& c) const {
-    const void* const ids = c.key.workers;  // Without them, as in a dry run, every replica is worker 0.
-    const StridedPtr<float> zeros = filled(c, 1, 1, 0).data;
-    const StridedPtr<const int32_t> worker{static_cast<const int32_t*>(ids ? ids : zeros.data), ids ? 1 : zeros.stride};
+    // The random key lists the worker of each replica. Without that list, as in a dry run, every replica is worker 0.
+    const StridedPtr<float> zeros = filled(c, 1, 1, 0).data;  // The float 0 has the bits of the integer 0.
+    const StridedPtr<const int32_t> worker =
+        c.key.workers ? StridedPtr<const int32_t>{reinterpret_cast<const int32_t*>(c.key.workers), 1}
+                      : StridedPtr<const int32_t>{reinterpret_cast<const int32_t*>(zeros.data), zeros.stride};
     const View one_hot = histogram(c, worker, /*count=*/1, workers_).permute({1, 0});
     const View samples =
         classes_ > 0 ? histogram(c, c.labels, c.batch, classes_) : filled(c, 1, 1, static_cast<float>(c.batch));
@@ -108,7 +111,8 @@ class WorkerOneHot final : public Layer {
     const Math math = c.math();
     const View ends = filled(c, c.batch, workers_, 1);
     const View y(c.y.block(), ends.sizes);
-    // Put each sample's counts into y, and their cumulative sums into `ends`.
+    // Put each sample's counts into y, and their cumulative sums into `ends`. ops::Embedding multiplies the table's row
+    // by its input, so the ones that `ends` starts with make it a lookup.
     if (classes_ > 0)
       c.device.run(ops::Embedding{.replicas = c.replicas,
                                   .batch = c.batch,

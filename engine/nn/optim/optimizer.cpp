@@ -8,10 +8,67 @@
 #include "engine/nn/graph/executor.h"
 
 namespace agon {
+namespace {
+
+/// Returns the floats per replica that the SharedGradientBuffer for `network` needs.
+int64_t shared_gradient_floats(const Network& network) {
+  constexpr int64_t kMaxSharing = 1 << 17;  // floats in the buffer, unless one layer needs more
+  int64_t largest = 0;                      // gradients that one layer stores
+  int64_t total = 0;                        // weights of all layers that share an ops::Step
+  for (const Network::Node& node : network.nodes()) {
+    largest = std::max(largest, node.unfused_weights().size());
+    if (!node.traits.outer_product) total += node.weights().size();
+  }
+  return std::max(largest, std::min(total, kMaxSharing));
+}
+
+/// Collects the weight gradients of consecutive layers, so that one ops::Step updates them all. The backward pass
+/// visits the last layer first, so the buffer fills from its end.
+class SharedGradientBuffer {
+ public:
+  /// Uses `memory` [R, capacity].
+  SharedGradientBuffer(BatchedModel& model, const ops::Optimizer& update, StridedPtr<float> memory, int64_t capacity)
+      : model_(model), update_(update), memory_(memory), capacity_(capacity) {}
+
+  /// Returns the last `count` floats of the buffer.
+  StridedPtr<float> last(int64_t count) const { return {memory_.data + capacity_ - count, memory_.stride}; }
+
+  /// Returns memory for the gradients of `weights`, which are pending from now on. Updates the earlier pending weights
+  /// first, unless the new ones directly precede them and fit in.
+  StridedPtr<float> add_pending(const WeightRange& weights) {
+    if (weights.size() > 0) {
+      const bool extends_pending = weights.end == pending_.begin && pending_.size() + weights.size() <= capacity_;
+      if (!extends_pending) step_pending();
+      pending_ = {weights.begin, pending_.size() > 0 ? pending_.end : weights.end};
+    }
+    return last(pending_.size());
+  }
+
+  /// Updates the pending weights, which empties the buffer.
+  void step_pending() {
+    const WeightRange weights = std::exchange(pending_, {});
+    if (weights.size() == 0) return;
+    model_.device().run(ops::Step{.replicas = model_.replicas(),
+                                  .count = weights.size(),
+                                  .g = last(weights.size()),
+                                  .optimizer = update_.from(weights.begin),
+                                  .intra_op = model_.intra_op()});
+  }
+
+ private:
+  BatchedModel& model_;
+  const ops::Optimizer& update_;
+  const StridedPtr<float> memory_;
+  const int64_t capacity_;
+  WeightRange pending_;  // the weights whose gradients wait in the buffer
+};
+
+}  // namespace
 
 double BurnIn::factor(int64_t iteration, double first, double last) const {
   if (iterations == 0) return 1;
   if (iteration > iterations) return last;
+  // Follow half a cosine from `first` to `last`, in at most this many stairs.
   constexpr int64_t kMaxChanges = 256;
   const int64_t stride = (iterations + kMaxChanges - 1) / kMaxChanges;
   const int64_t done = std::max<int64_t>(0, iteration - 1) / stride * stride;
@@ -110,56 +167,36 @@ void Optimizer::step(double grad_scale) {
 
 void Optimizer::backward_and_step(double grad_scale) { backward_and_step(model_->output_gradient(), grad_scale); }
 
-// A layer with LayerTraits::outer_product updates its own weights in its backward pass. The other layers write their
-// gradients to one shared buffer, which fills from its end, and one ops::Step updates as many consecutive layers as
-// fit.
+// Updates the weights during the backward pass, so that the gradients of the whole model are never stored.
 void Optimizer::backward_and_step(const Tensor& dy, double grad_scale) {
-  constexpr int64_t kMaxSharing = 1 << 17;  // floats in the shared buffer, unless one layer needs more
   BatchedModel& model = *model_;
   if (options_.weight_decay > 0) {  // The fused kernels do not support weight decay.
     model.backward(dy, Grads::kParams);
     return step(grad_scale);
   }
-  int64_t largest = 0;  // gradients that one layer stores
-  int64_t total = 0;    // weights of all layers that use the shared buffer
-  for (const Network::Node& node : model.network().nodes()) {
-    largest = std::max(largest, node.unfused_weights().size());
-    if (!node.traits.outer_product) total += node.weights().size();
-  }
-  const int64_t room = std::max(largest, std::min(total, kMaxSharing));
+  const int64_t capacity = shared_gradient_floats(model.network());
   StridedPtr<float> gradients;
   if (model.replicas() > 0) {
     model.check_training_pass(Grads::kParams);
-    gradients = model.gradients(room);
+    gradients = model.gradients(capacity);
   }
   const ops::Optimizer update = begin_step(grad_scale);
   if (model.begin_backward(Grads::kParams)) {
     model.check_output_gradient(dy);
-    WeightRange pending;  // weights whose gradients wait in the buffer
-                          // Returns the last `count` floats of the buffer.
-    const auto last = [&](int64_t count) { return StridedPtr<float>{gradients.data + room - count, gradients.stride}; };
-    const auto step_pending = [&] {
-      if (const auto [begin, end] = std::exchange(pending, {}); end > begin)
-        model.device().run(ops::Step{.replicas = model.replicas(),
-                                     .count = end - begin,
-                                     .g = last(end - begin),
-                                     .optimizer = update.from(begin),
-                                     .intra_op = model.intra_op()});
-    };
+    SharedGradientBuffer buffer(model, update, gradients, capacity);
     model.executor().backward({dy}, Grads::kParams, [&](const Network::Node& node, LayerContext& c) {
       const WeightRange stored = node.unfused_weights();
       if (node.traits.outer_product) {
-        step_pending();
+        // A linear layer updates itself in its backward pass, and needs the buffer only for the gradient of its bias.
+        buffer.step_pending();
         c.optimizer = update.from(node.offsets[0]);
-      } else if (stored.size() > 0) {
-        const bool extends_pending = stored.end == pending.begin && pending.size() + stored.size() <= room;
-        if (!extends_pending) step_pending();
-        pending = {stored.begin, pending.size() > 0 ? pending.end : stored.end};
+        c.gradients = node.gradient_views(buffer.last(stored.size()), stored);
+      } else {
+        c.gradients = node.gradient_views(buffer.add_pending(stored), stored);
       }
-      c.gradients = node.gradient_views(last(c.optimizer ? stored.size() : pending.size()), stored);
       node.layer->backward(c);
     });
-    step_pending();
+    buffer.step_pending();
   }
   model.record_compute(0, 2 + 2 * options_.moments());  // reads and writes weights and moments
 }
