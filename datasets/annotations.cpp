@@ -46,6 +46,71 @@ AnnotationInfo::Attribute describe_attribute(const Annotations& annotations, siz
   return attribute;
 }
 
+/// Returns the samples of each mixture component. Each frequent combination of a class and binary `attributes` is one.
+/// The rare combinations, which could identify people, are pooled into one for each class.
+std::vector<std::vector<size_t>> samples_by_component(const Annotations& annotations,
+                                                      const std::vector<AnnotationInfo::Attribute>& attributes,
+                                                      const std::vector<int32_t>& labels) {
+  const size_t A = attributes.size();
+  const auto label_of = [&](size_t sample) -> int32_t { return labels.empty() ? 0 : labels[sample]; };
+  std::map<std::pair<int32_t, std::vector<bool>>, std::vector<size_t>> by_combination;
+  for (size_t i = 0; i * A < annotations.attributes.size(); ++i) {
+    std::vector<bool> present;
+    for (size_t a = 0; a < A; ++a) present.push_back(!attributes[a].is_number && annotations.attributes[i * A + a]);
+    by_combination[{label_of(i), present}].push_back(i);
+  }
+  std::vector<std::vector<size_t>> components;
+  for (auto& [combination, samples] : by_combination) components.push_back(std::move(samples));
+  std::ranges::stable_sort(components, std::greater<>(), [](const auto& samples) { return samples.size(); });
+
+  std::map<int32_t, std::vector<size_t>> rare_by_label;
+  while (!components.empty() &&
+         (std::ssize(components) > kMaxCombinations || std::ssize(components.back()) < kMinComponentSamples)) {
+    for (const size_t i : components.back()) rare_by_label[label_of(i)].push_back(i);
+    components.pop_back();
+  }
+  for (auto& [label, samples] : rare_by_label) components.push_back(std::move(samples));
+  return components;
+}
+
+/// Draws a component of `info`, with a probability proportional to its size times its likelihood of `label` and of the
+/// `fixed` binary attributes.
+const AnnotationInfo::Component& draw_mixture_component(const AnnotationInfo& info, int32_t label,
+                                                        const std::map<int64_t, double>& fixed, HostRandom& random) {
+  // Log-probability penalties. If no component fits, another class is better than a contradicted attribute.
+  constexpr double kOtherClass = -20, kContradiction = -50;
+  std::vector<double> log_weights;
+  for (const AnnotationInfo::Component& component : info.components) {
+    double& log_weight = log_weights.emplace_back(std::log(component.count));
+    if (label >= 0 && label != component.label) log_weight += kOtherClass;
+    for (const auto& [a, value] : fixed) {
+      if (info.attributes[a].is_number) continue;
+      const double chance = 1 - std::abs(value - component.means[a]);
+      log_weight += chance > 0 ? std::log(chance) : kContradiction;
+    }
+  }
+  const double largest = std::ranges::max(log_weights);
+  std::vector<double> cumulative;
+  double total = 0;
+  for (const double log_weight : log_weights) {
+    total += std::exp(log_weight - largest);
+    cumulative.push_back(total);
+  }
+  return info.components[std::ranges::lower_bound(cumulative, random.uniform() * total) - cumulative.begin()];
+}
+
+/// Returns the variance of attribute `a` within `chosen`, a component of `info`. Unless the component states its own,
+/// that is the total variance minus the variance between the components, which have `total_count` samples.
+double variance_within_component(const AnnotationInfo& info, const AnnotationInfo::Component& chosen, int64_t a,
+                                 double total_count) {
+  if (a < std::ssize(chosen.deviations)) return std::pow(chosen.deviations[a], 2);
+  const AnnotationInfo::Attribute& attribute = info.attributes[a];
+  double variance = std::pow(attribute.deviation, 2);
+  for (const AnnotationInfo::Component& component : info.components)
+    variance -= component.count / total_count * std::pow(component.means[a] - attribute.mean, 2);
+  return variance;
+}
+
 }  // namespace
 
 std::vector<int32_t> detail::number_groups(const std::vector<uint64_t>& keys) {
@@ -102,33 +167,15 @@ AnnotationInfo AnnotationInfo::of(const Annotations& annotations, const std::vec
   if (A == 0) return info;
   for (size_t a = 0; a < A; ++a) info.attributes.push_back(describe_attribute(annotations, a));
 
-  // Group the samples by their class and their combination of binary attributes.
-  std::map<std::pair<int32_t, std::vector<bool>>, std::vector<size_t>> by_combination;
-  for (size_t i = 0; i * A < annotations.attributes.size(); ++i) {
-    std::vector<bool> present;
-    for (size_t a = 0; a < A; ++a)
-      present.push_back(!info.attributes[a].is_number && annotations.attributes[i * A + a]);
-    by_combination[{labels.empty() ? 0 : labels[i], present}].push_back(i);
-  }
-  // Each frequent combination becomes a component. The rare ones, which could identify people, are pooled by class.
-  std::vector<std::vector<size_t>> parts;
-  for (auto& [combination, samples] : by_combination) parts.push_back(std::move(samples));
-  std::ranges::stable_sort(parts, std::greater<>(), [](const auto& samples) { return samples.size(); });
-  std::map<int32_t, std::vector<size_t>> rare;  // by label
-  while (!parts.empty() && (std::ssize(parts) > kMaxCombinations || std::ssize(parts.back()) < kMinComponentSamples)) {
-    for (const size_t i : parts.back()) rare[labels.empty() ? 0 : labels[i]].push_back(i);
-    parts.pop_back();
-  }
-  for (auto& [label, samples] : rare) parts.push_back(std::move(samples));
-
-  for (const std::vector<size_t>& samples : parts) {
+  for (const std::vector<size_t>& samples : samples_by_component(annotations, info.attributes, labels)) {
     Component& component = info.components.emplace_back(
         Component{.label = labels.empty() ? 0 : labels[samples.front()], .count = static_cast<double>(samples.size())});
+    // The means of a few samples would reveal their values, so such a component gets the overall means.
+    const bool is_too_small = std::ssize(samples) < kMinComponentSamples;
     for (size_t a = 0; a < A; ++a) {
       double sum = 0;
       for (const size_t i : samples) sum += annotations.attributes[i * A + a];
-      component.means.push_back(std::ssize(samples) < kMinComponentSamples ? info.attributes[a].mean
-                                                                           : sum / component.count);
+      component.means.push_back(is_too_small ? info.attributes[a].mean : sum / component.count);
     }
   }
   return info;
@@ -176,7 +223,9 @@ AnnotationInfo AnnotationInfo::from_json(const std::string& text, const std::str
     info.attributes.push_back(std::move(attribute));
   }
   const int64_t A = std::ssize(info.attributes);
-  for (const UntrustedJson& entry : json.at("components").list(A > 0, A > 0 ? kMaxComponents : 0)) {
+  const int64_t min_components = A > 0 ? 1 : 0;
+  const int64_t max_components = A > 0 ? kMaxComponents : 0;
+  for (const UntrustedJson& entry : json.at("components").list(min_components, max_components)) {
     Component& component = info.components.emplace_back(Component{
         static_cast<int32_t>(entry.at("label").integer(0, INT32_MAX)), entry.at("count").number(1e-12, 1e12)});
     for (const UntrustedJson& mean : entry.at("means").list(A))
@@ -200,29 +249,9 @@ std::vector<std::string> AnnotationInfo::attribute_names() const {
 
 std::vector<float> AnnotationInfo::draw(int32_t label, const std::map<int64_t, double>& fixed,
                                         HostRandom random) const {
-  // Log-probability penalties. If no component fits, another class is better than a contradicted attribute.
-  constexpr double kOtherClass = -20, kContradiction = -50;
-  // Choose a component with a probability proportional to its size times its likelihood of the fixed attributes.
-  std::vector<double> weights;  // first log-probabilities, then the unnormalized cumulative distribution
-  double total = 0;
-  for (const Component& component : components) {
-    total += component.count;
-    double& weight = weights.emplace_back(std::log(component.count));
-    if (label >= 0 && label != component.label) weight += kOtherClass;
-    for (const auto& [a, value] : fixed) {
-      if (attributes[a].is_number) continue;
-      const double chance = 1 - std::abs(value - component.means[a]);
-      weight += chance > 0 ? std::log(chance) : kContradiction;
-    }
-  }
-  const double largest = std::ranges::max(weights);
-  double cumulative = 0;
-  for (double& weight : weights) {
-    cumulative += std::exp(weight - largest);
-    weight = cumulative;
-  }
-  const Component& chosen =
-      components[std::ranges::lower_bound(weights, random.uniform() * weights.back()) - weights.begin()];
+  const Component& chosen = draw_mixture_component(*this, label, fixed, random);
+  double total_count = 0;
+  for (const Component& component : components) total_count += component.count;
 
   // Draw numbers from a clipped Gaussian, and binary attributes from a Bernoulli distribution.
   std::vector<float> values;
@@ -230,11 +259,7 @@ std::vector<float> AnnotationInfo::draw(int32_t label, const std::map<int64_t, d
     const Attribute& attribute = attributes[a];
     double value = 0;
     if (attribute.is_number) {
-      // The variance within a component is the total variance minus the variance between the components.
-      double variance = std::pow(attribute.deviation, 2);
-      for (const Component& component : components)
-        variance -= component.count / total * std::pow(component.means[a] - attribute.mean, 2);
-      if (a < std::ssize(chosen.deviations)) variance = std::pow(chosen.deviations[a], 2);
+      const double variance = variance_within_component(*this, chosen, a, total_count);
       value = std::clamp(chosen.means[a] + std::sqrt(std::max(0.0, variance)) * random.normal(), attribute.low,
                          attribute.high);
       if (attribute.is_integer) value = std::round(value) + 0.;  // Adding 0 turns -0 into 0.

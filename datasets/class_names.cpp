@@ -146,7 +146,9 @@ std::string class_difference(const std::vector<std::string>& one, const std::str
   };
   note_extra_classes(one, one_place, other);
   note_extra_classes(other, other_place, one);
-  if (one.empty() || other.empty() || texts.size() < (subset_is_fine ? 2u : 1u)) return {};
+  const bool is_one_unlabeled = one.empty() || other.empty();
+  const bool one_is_subset = texts.size() == 1;
+  if (is_one_unlabeled || texts.empty() || (one_is_subset && subset_is_fine)) return {};
   return fmt::format(
       "the classes of {} and {} differ: {}; classes are matched by name, so rename those that are the same", one_place,
       other_place, format_list(texts));

@@ -36,7 +36,7 @@ constexpr int64_t kMaxPreviewClasses = 64;
 /// Writes the splits of a dataset to temporary packed files, which commit() renames to their destination.
 class PackedDraft {
  public:
-  PackedDraft(const std::string& destination, const std::string& source) : paths_{destination}, source_(source) {
+  PackedDraft(const std::string& destination, const std::string& source) : train_path_(destination), source_(source) {
     if (!destination.ends_with(".safetensors"))
       fail(ErrorCode::kUsage, "expected a destination that ends in .safetensors, got {}", destination);
   }
@@ -45,41 +45,45 @@ class PackedDraft {
   /// results of earlier calls stay valid.
   DataSource write(const auto& splits) {
     if (splits.test)  // The user has not named this file, so it must not be a link to elsewhere.
-      paths_.resize(2, Folder::holding(paths_[0]) / test_sibling(fs::path(paths_[0]).filename()));
+      test_path_ = Folder::holding(train_path_) / test_sibling(fs::path(train_path_).filename());
     else
-      check_no_test_split(paths_[0], source_);
-    const auto write_split = [&](bool is_test, const auto& split) {
-      AtomicFile& draft = files_[is_test].emplace(paths_[is_test]);
-      write_packed(draft, split, is_test ? "test" : "train");
-      const auto file = std::make_shared<const SafetensorsFile>(SafetensorsFile::open(draft.draft_path()));
-      return read_packed(*file, file);
-    };
-    files_[1].reset();  // Release the test file's lock before waiting for the training file's, to avoid a deadlock.
-    DataSource data{.train = write_split(false, splits.train)};
-    if (splits.test) data.test = write_split(true, *splits.test);
+      check_no_test_split(train_path_, source_);
+    test_file_.reset();  // Release the test file's lock before waiting for the training file's, to avoid a deadlock.
+    DataSource data{.train = write_and_map(train_file_.emplace(train_path_), splits.train, "train")};
+    if (splits.test) data.test = write_and_map(test_file_.emplace(test_path_), *splits.test, "test");
     return data;
   }
 
   /// Commits the splits as a group, so that a training file is never read with the test split of other data. Returns
   /// the paths.
   std::vector<std::string> commit() {
-    auto& [train, test] = files_;
-    const fs::path folder = fs::absolute(train->path()).parent_path();
-    if (test && fs::absolute(test->path()).parent_path() == folder) {
+    const fs::path folder = fs::absolute(train_file_->path()).parent_path();
+    if (test_file_ && fs::absolute(test_file_->path()).parent_path() == folder) {
       AtomicFileGroup group(folder);
-      for (AtomicFile* file : {&*train, &*test}) file->commit_as(group.path(fs::path(file->path()).filename()));
+      for (AtomicFile* file : {&*train_file_, &*test_file_})
+        file->commit_as(group.path(fs::path(file->path()).filename()));
       group.commit();
     } else {  // There is no test split, or a symbolic link has put the files into different folders.
-      if (test) test->commit();
-      train->commit();
+      if (test_file_) test_file_->commit();
+      train_file_->commit();
     }
-    return paths_;
+    if (test_path_.empty()) return {train_path_};
+    return {train_path_, test_path_};
   }
 
  private:
-  std::vector<std::string> paths_;
+  /// Writes `split` to `file`, and returns it memory-mapped from there.
+  static Dataset write_and_map(AtomicFile& file, const auto& split, const char* split_name) {
+    write_packed(file, split, split_name);
+    const auto mapped = std::make_shared<const SafetensorsFile>(SafetensorsFile::open(file.draft_path()));
+    return read_packed(*mapped, mapped);
+  }
+
+  const std::string train_path_;
+  std::string test_path_;  // empty without a test split
   const std::string source_;
-  std::optional<AtomicFile> files_[2];  // training, test
+  std::optional<AtomicFile> train_file_;
+  std::optional<AtomicFile> test_file_;
 };
 
 /// Returns a warning if over a quarter of the images are black or white throughout.
@@ -282,14 +286,14 @@ std::vector<int32_t> shown_samples(const Dataset& data, int64_t per_class, int64
 /// Returns the `shown` samples of `data` in RGB, each with its condition to its left.
 Dataset pairs_side_by_side(const Dataset& data, const std::vector<int32_t>& shown) {
   const int64_t H = data.height(), W = data.width();
-  RawSplit pairs = subset(unpacked(data), shown);
-  pairs = {.name = pairs.name,
-           .count = pairs.count,
-           .channels = 3,
-           .height = H,
-           .width = 2 * W,
-           .labels = pairs.labels,
-           .class_names = pairs.class_names};
+  const RawSplit selected = subset(unpacked(data), shown);
+  RawSplit pairs{.name = selected.name,
+                 .count = selected.count,
+                 .channels = 3,
+                 .height = H,
+                 .width = 2 * W,
+                 .labels = selected.labels,
+                 .class_names = selected.class_names};
   // A condition of another size is resized by nearest neighbors, and a gray half is repeated in all three colors.
   pairs.image = [&](int64_t index, uint8_t* pixel) {
     for (int64_t c = 0; c < 3; ++c)
@@ -319,32 +323,157 @@ Partition partition_groups(const Dataset& data, int64_t workers, const Partition
   return parts;
 }
 
+/// Returns the reader of the format `kind`, or detects it if `kind` is empty. Throws an Error if `source` does not
+/// exist, or if --labels does not apply to the format.
+const Reader& reader_for_conversion(const std::string& kind, const std::string& source, const ReadOptions& options) {
+  const std::string expected = kind.empty() ? "a dataset" : reader(kind).expects;
+  if (!fs::exists(source)) fail(ErrorCode::kData, "there is no file or folder {}; expected {}", source, expected);
+  const Reader& format = kind.empty() ? detect_format(source, options) : reader(kind);
+  const bool has_own_labels = is_among(format.kind, {"mnist", "idx", "cifar10", "cifar100"});
+  if (has_own_labels && !options.labels.empty())
+    fail(ErrorCode::kUsage, "--labels does not apply to the format {}, which has its own; leave it out", format.kind);
+  return format;
+}
+
+/// Holds out a test split of `source` if it needs one, and writes both splits with their findings to `draft`. Reports
+/// the warnings among these, and returns the splits memory-mapped.
+DataSource write_with_held_out_split(RawSource source, const ReadOptions& options, PackedDraft& draft) {
+  // hold_out() searches all pixels for near duplicates. To decode them only once, it first stores the splits through
+  // this callback, and then reads them back. Its last call stores the final splits.
+  DataSource written;
+  const auto store_in_draft = [&](const RawSource& candidate) {
+    written = draft.write(candidate);
+    return written;
+  };
+  RawSource splits = hold_out(std::move(source), options, store_in_draft);
+
+  Findings& findings = splits.train.findings;
+  add_findings(findings, blank_image_warnings(written.train));
+  ReadingReport::add(splits.train.name, warnings_among(findings));
+  // The file stores its findings, but those about duplicates and blank images were made after it was written.
+  const bool file_lacks_findings = findings.size() > written.train.findings().size();
+  if (file_lacks_findings) draft.write(splits);
+  return written;
+}
+
+/// Tells the user the splits, classes and sites of `data`, which was converted from the dataset `dataset_name`.
+void report_converted_dataset(const std::string& dataset_name, const DataSource& data) {
+  ReadingReport::add(dataset_name, {{Finding::kLayoutName, overview(data)}});
+  const std::vector<std::string>& sites = data.train.annotations().site_names;
+  if (sites.empty()) return;
+  const std::string text =
+      fmt::format("{} sites: {:.300}; with --site-column site, each is a worker", sites.size(), format_list(sites));
+  ReadingReport::add(dataset_name, {{Finding::kLayoutName, text}});
+}
+
+/// Returns true if --images names .npy files or, without that option, if over two thirds of the files are such.
+bool samples_are_npy_files(const FileTree& tree, const ReadOptions& options) {
+  if (!options.images.empty()) return options.images.ends_with(".npy");
+  const auto is_array = [](const FileTree::File& file) { return file.path.ends_with(".npy"); };
+  return 3 * std::ranges::count_if(tree.files, is_array) > 2 * std::ssize(tree.files);
+}
+
+/// Says how an index table refers to its images. Its paths are relative to its own folder, unless it has a `root`.
+struct ImageLocation {
+  fs::path root;            ///< an archive, or a folder outside that of the table; else empty
+  fs::path path_prefix;     ///< precedes each path, if the images are in a subfolder
+  bool is_outside = false;  ///< the images are not below the table's folder
+};
+
+/// Returns how the table at the path `table` refers to the images in `source`, a folder or an archive.
+ImageLocation locate_images_from_table(const std::string& source, const std::string& table) {
+  const fs::path absolute_source = fs::canonical(source);
+  const fs::path relative_source = absolute_source.lexically_relative(fs::canonical(fs::absolute(table).parent_path()));
+  if (*relative_source.begin() == "..") return {.root = absolute_source, .is_outside = true};
+  if (!fs::is_directory(source)) return {.root = relative_source};
+  if (relative_source == ".") return {};
+  return {.path_prefix = relative_source / ""};
+}
+
+/// Returns a line for each reason why files have no row in `index`, or why rows would be left out.
+std::string unused_file_lines(const Index& index) {
+  std::map<std::string, std::vector<std::string>> files_by_reason;
+  for (const SkippedFile& file : index.tree.skipped)
+    files_by_reason["files have no row (" + file.reason + ")"].push_back(file.name);
+  const std::vector<Lack> omissions = index.omissions();
+  for (size_t i = 0; i < index.rows.size(); ++i) {
+    if (omissions[i] == Lack::kNothing) continue;
+    const std::string reason = fmt::format("rows are left out unless you complete them ({})", lack_text(omissions[i]));
+    files_by_reason[reason].push_back(index.rows[i].file);
+  }
+  std::string text;
+  for (const auto& [reason, files] : files_by_reason)
+    text += fmt::format("{} {}, such as {}\n", files.size(), reason, files[0]);
+  return text;
+}
+
+/// Returns notes and warnings on what a person should check in the table of `index`.
+std::string review_advice_lines(const Index& index) {
+  std::string text;
+  if (index.has(&IndexRow::guessed_group))
+    text +=
+        "note: The column guessed_group names no patients; if each of its values is one person, rename it to group\n";
+  if (!index.flaws.empty())
+    text += fmt::format("warning: {} files are incomplete; the first: {}\n", index.flaws.size(), index.flaws.front());
+  for (const std::string& doubt : index.doubts) text += fmt::format("warning: check the table: {}\n", doubt);
+  if (!index.doubts.empty()) text += inventory_text(index.tree) + "\n";
+  const auto marked_rows = std::ranges::count_if(index.rows, [](const IndexRow& row) { return !row.doubt.empty(); });
+  if (marked_rows > 0) text += fmt::format("note: The column doubt marks {} rows\n", marked_rows);
+  return text;
+}
+
+using SplitsBySite = std::map<std::string, RawSplit>;
+
+/// Formats the split sizes and class counts of each site as a table. `all` holds the images of all sites together.
+std::string site_count_table(const RawSource& all, const SplitsBySite& train_splits, const SplitsBySite& test_splits) {
+  std::string table = fmt::format("{:<20} {:>8} {:>8}", "site", "test", "train");
+  for (const std::string& name : all.train.class_names) table += fmt::format(" {:>8.8}", name);
+  int64_t left_out = all.test ? all.test->count : 0;
+  for (const auto& [site, train] : train_splits) {
+    const int64_t test_count = test_splits.contains(site) ? test_splits.at(site).count : 0;
+    left_out -= test_count;
+    table += fmt::format("\n{:<20} {:>8} {:>8}", site, test_count, train.count);
+    for (int32_t label = 0; label < std::ssize(train.class_names); ++label)
+      table += fmt::format(" {:>8}", std::ranges::count(train.labels, label));
+  }
+  if (left_out > 0) table += fmt::format("\nleft out {} test images that belong to none of these sites", left_out);
+  return table + "\n";
+}
+
+/// Writes the splits of each site that has training images to packed files in `folder`, all or none. Throws
+/// Error(kUsage) if the folder holds other packed files.
+void write_site_files(const std::string& folder, const SplitsBySite& train_splits, const SplitsBySite& test_splits) {
+  std::map<std::string, const RawSplit*> splits_by_file;
+  for (const auto& [site, train] : train_splits) {
+    splits_by_file[site + ".safetensors"] = &train;
+    if (test_splits.contains(site)) splits_by_file[test_sibling(site + ".safetensors")] = &test_splits.at(site);
+  }
+  std::error_code ignored;
+  for (const fs::directory_entry& entry : fs::directory_iterator(folder, ignored))
+    if (entry.path().extension() == ".safetensors" && !splits_by_file.contains(entry.path().filename()))
+      fail(ErrorCode::kUsage, "{} would be mistaken for part of this split: remove it or choose another folder",
+           entry.path().string());
+  AtomicFileGroup draft(folder);
+  for (const auto& [name, split_of_file] : splits_by_file) {
+    const RawSplit& images = *split_of_file;
+    const bool is_train = train_splits.contains(fs::path(name).stem());
+    write_atomically(draft.path(name),
+                     [&](AtomicFile& file) { write_packed(file, images, is_train ? "train" : "test"); });
+  }
+  draft.commit();
+}
+
 }  // namespace
 
 std::vector<std::string> convert(const std::string& kind, const std::string& source, const std::string& destination,
                                  const ReadOptions& options) {
   ReadingReport report(options);
-  const std::string expected = kind.empty() ? "a dataset" : reader(kind).expects;
-  if (!fs::exists(source)) fail(ErrorCode::kData, "there is no file or folder {}; expected {}", source, expected);
-  const Reader& format = kind.empty() ? detect_format(source, options) : reader(kind);
-  const bool takes_labels = !is_among(format.kind, {"mnist", "idx", "cifar10", "cifar100"});
-  if (!takes_labels && !options.labels.empty())
-    fail(ErrorCode::kUsage, "--labels does not apply to the format {}, which has its own; leave it out", format.kind);
+  const Reader& format = reader_for_conversion(kind, source, options);
   PackedDraft draft(destination, source);
-  DataSource data;
-  RawSource raw = hold_out(read_raw(format, source, options), options, [&](const RawSource& splits) {
-    data = draft.write(splits);
-    return data;
-  });
-  add_findings(raw.train.findings, blank_image_warnings(data.train));
-  ReadingReport::add(raw.train.name, warnings_among(raw.train.findings));
-  // Findings about the pixels arise only after the draft is written, and require writing it again.
-  if (raw.train.findings.size() > data.train.findings().size()) draft.write(raw);
-  ReadingReport::add(raw.train.name, {{Finding::kLayoutName, overview(data)}});
-  if (const std::vector<std::string>& sites = data.train.annotations().site_names; !sites.empty())
-    ReadingReport::add(raw.train.name, {{Finding::kLayoutName,
-                                         fmt::format("{} sites: {:.300}; with --site-column site, each is a worker",
-                                                     sites.size(), format_list(sites))}});
+  RawSource raw = read_raw(format, source, options);
+  const std::string dataset_name = raw.train.name;
+  const DataSource written = write_with_held_out_split(std::move(raw), options, draft);
+  report_converted_dataset(dataset_name, written);
   return draft.commit();
 }
 
@@ -358,54 +487,23 @@ std::string write_index(const std::string& source, const std::string& destinatio
   std::erase_if(tree.files, [&](const auto& file) {
     return is_table_name(file.path) && fs::equivalent(tree.prefix + file.path, destination, ignored);
   });
-  const auto is_array = [](const FileTree::File& file) { return file.path.ends_with(".npy"); };
-  const bool has_arrays = options.images.empty()
-                              ? 3 * std::ranges::count_if(tree.files, is_array) > 2 * std::ssize(tree.files)
-                              : options.images.ends_with(".npy");
+  const bool has_arrays = samples_are_npy_files(tree, options);
   Index index = make_index(std::move(tree), options, has_arrays ? ".npy" : "");
   for (const std::string& path : index.unreadable) index.skip(path, "cannot be read");
   read_dicom_patients(index);
   mark_doubtful_rows(index);
 
-  // Paths are relative to the table's folder. An archive, or a folder elsewhere, is named in a column "root" instead.
-  const fs::path absolute_source = fs::canonical(source);
-  const fs::path relative_source =
-      absolute_source.lexically_relative(fs::canonical(fs::absolute(destination).parent_path()));
-  const bool is_outside = *relative_source.begin() == "..";
-  const bool has_root = is_outside || !fs::is_directory(source);
-  fs::path root;
-  fs::path path_prefix;
-  if (has_root)
-    root = is_outside ? absolute_source : relative_source;
-  else if (relative_source != ".")
-    path_prefix = relative_source / "";
-  write_atomically(destination, index_text(index, path_prefix, root));
+  const ImageLocation location = locate_images_from_table(source, destination);
+  write_atomically(destination, index_text(index, location.path_prefix, location.root));
 
-  std::map<std::string, std::vector<std::string>> unused;  // file names, by the text that explains why
-  for (const SkippedFile& file : index.tree.skipped)
-    unused["files have no row (" + file.reason + ")"].push_back(file.name);
-  const std::vector<Lack> omissions = index.omissions();
-  for (size_t i = 0; i < index.rows.size(); ++i)
-    if (omissions[i] != Lack::kNothing)
-      unused[fmt::format("rows are left out unless you complete them ({})", lack_text(omissions[i]))].push_back(
-          index.rows[i].file);
   std::string text =
       fmt::format("wrote {} with {} rows, by the layout {}\n", destination, index.rows.size(), index.layout_name());
-  for (const auto& [what, names] : unused) text += fmt::format("{} {}, such as {}\n", names.size(), what, names[0]);
+  text += unused_file_lines(index);
   text += finding_lines(index.findings);
-  if (is_outside)
+  if (location.is_outside)
     text += fmt::format("note: Pass --root {} with the table, because the images are outside its folder\n",
                         shell_quote(source));
-  if (!std::ranges::all_of(index.rows, &std::string::empty, &IndexRow::guessed_group))
-    text +=
-        "note: The column guessed_group names no patients; if each of its values is one person, rename it to group\n";
-  if (!index.flaws.empty())
-    text += fmt::format("warning: {} files are incomplete; the first: {}\n", index.flaws.size(), index.flaws.front());
-  for (const std::string& doubt : index.doubts) text += fmt::format("warning: check the table: {}\n", doubt);
-  if (!index.doubts.empty()) text += inventory_text(index.tree) + "\n";
-  if (const auto marked = std::ranges::count_if(index.rows, [](const IndexRow& row) { return !row.doubt.empty(); }))
-    text += fmt::format("note: The column doubt marks {} rows\n", marked);
-  return text;
+  return text + review_advice_lines(index);
 }
 
 std::vector<std::string> synth(const std::string& name, const std::string& destination,
@@ -499,46 +597,17 @@ std::string split_sites(const std::string& source, const std::string& folder, Re
   ReadingReport report(options);
   options.data_dependent = false;
   const RawSource raw = hold_out(read_raw(detect_format(source, options), source, options), options);
-  std::map<std::string, RawSplit> sites = split_by_site(raw.train);
-  std::map<std::string, RawSplit> tests;
-  if (raw.test) tests = split_by_site(*raw.test);
-  if (sites.empty())
+  const SplitsBySite train_splits = split_by_site(raw.train);
+  const SplitsBySite test_splits = raw.test ? split_by_site(*raw.test) : SplitsBySite();
+  if (train_splits.empty())
     fail(ErrorCode::kUsage, "expected sites in {}, from {{site}} in --images or from a table, found none", source);
-
-  std::string table = fmt::format("{:<20} {:>8} {:>8}", "site", "test", "train");
-  for (const std::string& name : raw.train.class_names) table += fmt::format(" {:>8.8}", name);
-  std::map<std::string, const RawSplit*> files;
-  int64_t unwritten = raw.test ? raw.test->count : 0;
-  for (const auto& [site, train] : sites) {
-    if (sites.contains(site + "-test"))
+  for (const auto& [site, train] : train_splits)
+    if (train_splits.contains(site + "-test"))
       fail(ErrorCode::kData, "the file of site {0}-test would be taken for the test split of site {0}; rename it",
            site);
-    const RawSplit* test = tests.contains(site) ? &tests.at(site) : nullptr;
-    files[site + ".safetensors"] = &train;
-    if (test) {
-      files[test_sibling(site + ".safetensors")] = test;
-      unwritten -= test->count;
-    }
-    table += fmt::format("\n{:<20} {:>8} {:>8}", site, test ? test->count : 0, train.count);
-    for (int32_t label = 0; label < std::ssize(train.class_names); ++label)
-      table += fmt::format(" {:>8}", std::ranges::count(train.labels, label));
-  }
-  if (unwritten > 0) table += fmt::format("\nleft out {} test images that belong to none of these sites", unwritten);
-  if (folder.empty()) return table + "\n";
-
-  std::error_code ignored;
-  for (const fs::directory_entry& entry : fs::directory_iterator(folder, ignored))
-    if (entry.path().extension() == ".safetensors" && !files.contains(entry.path().filename()))
-      fail(ErrorCode::kUsage, "{} would be mistaken for part of this split: remove it or choose another folder",
-           entry.path().string());
-  AtomicFileGroup draft(folder);
-  for (const auto& [name, images] : files)
-    write_atomically(draft.path(name),
-                     [&, images = images, is_test = !sites.contains(fs::path(name).stem())](AtomicFile& file) {
-                       write_packed(file, *images, is_test ? "test" : "train");
-                     });
-  draft.commit();
-  return table + "\n";
+  const std::string table = site_count_table(raw, train_splits, test_splits);
+  if (!folder.empty()) write_site_files(folder, train_splits, test_splits);
+  return table;
 }
 
 }  // namespace agon

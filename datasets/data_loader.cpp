@@ -33,16 +33,45 @@ ReadOptions read_options_of(const LoaderOptions& options) {
           .conditions = options.conditions};
 }
 
+/// Returns the texts of all workers, padded with spaces to one length. `texts` has one for each local worker.
+/// Collective.
+std::vector<std::string> all_gather_padded_texts(World& world, std::vector<std::string> texts) {
+  constexpr int64_t kMaxLength = 1 << 24;  // The lengths come from peers.
+  std::vector<int64_t> lengths;
+  for (const std::string& text : texts) lengths.push_back(std::ssize(text));
+  const int64_t length = std::clamp<int64_t>(std::ranges::max(collectives::all_gather(world, lengths)), 1, kMaxLength);
+  std::vector<char> padded;
+  for (std::string& text : texts) {
+    text.resize(length, ' ');
+    padded.insert(padded.end(), text.begin(), text.end());
+  }
+  padded = collectives::all_gather(world, padded, length);
+  std::vector<std::string> all;
+  for (int64_t n = 0; n < world.membership().workers(); ++n) all.emplace_back(&padded[n * length], length);
+  return all;
+}
+
+/// Names the values of a real batch, for error messages.
+void name_real_samples(const Samples& samples) {
+  for (const auto& [value, origin] : {std::pair{samples.images, "real images"},
+                                      {samples.labels, "labels"},
+                                      {samples.masks, "masks"},
+                                      {samples.attributes, "attributes"}})
+    if (value.defined()) value.impl().origin = origin;
+}
+
 }  // namespace
 
 struct DataLoader::Impl {
   /// Creates a loader from the samples that this process holds, `local`. `all` describes the data of all workers.
   static DataLoader make(World& world, const Dataset& local, Partition partition, const DatasetMetadata& all,
                          const LoaderOptions& options) {
+    // Keep only the shards of this process's workers.
     for (int64_t worker = 0; worker < std::ssize(partition.shards); ++worker)
       if (world.membership().rank_of(worker) != world.processes().rank()) partition.shards[worker].clear();
-    if ((options.size != 0 && (options.size != all.height || options.size != all.width)) ||
-        (options.channels != 0 && options.channels != all.channels))
+    const bool asks_for_other_size = options.size != 0 && (options.size != all.height || options.size != all.width);
+    const bool asks_for_other_channels = options.channels != 0 && options.channels != all.channels;
+    if (asks_for_other_size || asks_for_other_channels)
       fail(ErrorCode::kUsage, "cannot change the size or the channels of {}; remove these options", local.name());
     const auto shards = std::make_shared<Shards>(world.shared_device(), local, partition, all.workers);
     const AnnotationInfo& info = all.annotations;
@@ -64,6 +93,13 @@ struct DataLoader::Impl {
     key.seed += number << 40;  // Each loader shuffles differently, even if two datasets have the same size.
     key.iteration = device_position.data();
     return key;
+  }
+
+  /// Counts one batch, on the device and on the host.
+  void advance_position() {
+    world.device().run(ops::Advance{device_position.data()});
+    ++*position;
+    position_on_device = *position;
   }
 
   /// Returns the random key of this iteration's next batch. Throws Error(kUsage) after `draws` batches.
@@ -140,27 +176,17 @@ DataLoader DataLoader::of_sites(World& world, const std::vector<std::string>& pa
     fail(ErrorCode::kUsage, "of_sites() expected a path for each of {} workers and no partition, got {} paths",
          membership.workers(), paths.size());
   std::vector<Site> sites(paths.size());
-  std::vector<std::string> texts;
-  std::vector<int64_t> lengths;
+  std::vector<std::string> local_texts;  // the metadata of each local site, as JSON
   for (const int64_t worker : membership.local_workers()) {
     sites[worker] = load_site(paths[worker], fmt::format("worker-{}", worker), read_options_of(options));
     const Site& site = sites[worker];
     if (site.data.size() != 1)
       fail(ErrorCode::kData, "expected one dataset in {}, found {}", paths[worker], site.data.size());
-    texts.push_back(site.metadata.to_json());
-    lengths.push_back(std::ssize(texts.back()));
+    local_texts.push_back(site.metadata.to_json());
   }
   world.loop().check_agreement("of_sites()");
-  // Exchange the metadata of all sites as JSON texts, padded to one length.
-  const int64_t length = std::clamp<int64_t>(std::ranges::max(collectives::all_gather(world, lengths)), 1, 1 << 24);
-  std::vector<char> padded;
-  for (std::string& text : texts) {
-    text.resize(length, ' ');
-    padded.insert(padded.end(), text.begin(), text.end());
-  }
-  padded = collectives::all_gather(world, padded, length);
-  for (size_t n = 0; n < sites.size(); ++n)
-    sites[n].metadata = DatasetMetadata::from_json(std::string(&padded[n * length], length));
+  const std::vector<std::string> all_texts = all_gather_padded_texts(world, std::move(local_texts));
+  for (size_t n = 0; n < sites.size(); ++n) sites[n].metadata = DatasetMetadata::from_json(all_texts[n]);
   const DataSource source = sites_data_source(std::move(sites), nullptr);
   if (world.is_server()) warn_about_differences(source);
   return Impl::make(world, source.sites->local_dataset(), source.sites->partition(), source.sites->all(), options);
@@ -184,6 +210,7 @@ Samples DataLoader::next(const KeySource& keys) const {
   if (loader.classes > 0) samples.labels = tape.empty_labels(b, loader.classes, spare);
   Batch to{tensor_of(samples.images), labels_of(samples.labels)};
   if (const std::optional<Shape> condition = loader.shards->condition()) {
+    // The shards of a built-in algorithm hold its conditions here, and those of a user's loader hold attributes.
     Value& destination = follows_iteration ? samples.conditions : samples.attributes;
     destination = tape.empty(b, *condition, spare);
     to.condition = tensor_of(destination);
@@ -202,17 +229,8 @@ Samples DataLoader::next(const KeySource& keys) const {
   for (const Shape& shape : loader.shards->feature_shapes())
     features.push_back(tensor_of(samples.features.emplace_back(tape.empty(b, shape, spare))));
   if (tape.math.replicas > 0) loader.shards->sample_features(key, draws, features);
-  if (!keys && !follows_iteration) {
-    loader.world.device().run(ops::Advance{loader.device_position.data()});
-    ++*loader.position;
-    loader.position_on_device = *loader.position;
-  }
-  // Name the values for error messages.
-  for (const auto& [value, origin] : {std::pair{samples.images, "real images"},
-                                      {samples.labels, "labels"},
-                                      {samples.masks, "masks"},
-                                      {samples.attributes, "attributes"}})
-    if (value.defined()) value.impl().origin = origin;
+  if (!keys && !follows_iteration) loader.advance_position();
+  name_real_samples(samples);
   return samples;
 }
 

@@ -63,6 +63,39 @@ bool are_record_numbers(const PatientsByValue& values, int64_t patients, bool ar
          std::ranges::all_of(values, [](const auto& value) { return value.second.size() == 1; });
 }
 
+/// Returns the patient of each sample of `split`. If it has no groups, each sample counts as a patient of its own.
+std::vector<int32_t> patient_of_each_sample(const RawSplit& split) {
+  if (!split.annotations.groups.empty()) return split.annotations.groups;
+  std::vector<int32_t> own_groups(split.count);
+  std::iota(own_groups.begin(), own_groups.end(), 0);
+  return own_groups;
+}
+
+/// Throws Error(kData), or adds a warning to `split`, if its attributes tell apart the `patients` that `groups` assigns
+/// its samples to.
+void check_attributes_for_identifiers(const std::vector<int32_t>& groups, int64_t patients, RawSplit& split) {
+  const Annotations& annotations = split.annotations;
+  // Binary attributes such as "city=Rome" are regrouped into the categorical column from which they were encoded.
+  std::map<std::string, PatientsByValue> columns;
+  const size_t A = annotations.attribute_names.size();
+  for (size_t a = 0; a < A; ++a) {
+    const std::string& name = annotations.attribute_names[a];
+    PatientsByValue values;
+    for (int64_t i = 0; i < split.count; ++i) values[annotations.attributes[i * A + a]].insert(groups[i]);
+    if (are_record_numbers(values, patients, has_stated_groups(split)))
+      fail_for_identifier("the attribute " + name, split.name, "they look like record numbers or dates",
+                          "if it is a quantity, give it in a larger unit");
+    const bool is_binary = values.contains(1) && values.size() == 1 + values.count(0);
+    if (!is_binary) continue;
+    const size_t equals = name.find('=');
+    const std::string column = equals == name.npos ? "the list of attributes" : "the column " + name.substr(0, equals);
+    columns[column][a] = values[1];  // Attribute a is one value of that column, held by the patients with a 1.
+  }
+  for (const auto& [what, values] : columns)
+    check_categories(values, patients, /*max_images=*/patients / 20, what,
+                     "if they are categories, merge the rare ones", split);
+}
+
 }  // namespace
 
 bool names_patients(const std::string& name) {
@@ -92,12 +125,8 @@ void check_not_identifier(const std::string& name, const std::string& source) {
 }
 
 void check_for_identifiers(RawSplit& split, const ReadOptions& options) {
-  const Annotations& annotations = split.annotations;
-  std::vector<int32_t> groups = annotations.groups;
-  if (groups.empty()) {
-    groups.resize(split.count);
-    std::iota(groups.begin(), groups.end(), 0);
-  }
+  constexpr int64_t kMaxImagesOfRareValue = 12;
+  const std::vector<int32_t> groups = patient_of_each_sample(split);
   if (groups.empty() || options.reads_generated_samples) return;
   const int64_t patients = std::ranges::max(groups) + 1;
   const auto patients_by = [&](const std::vector<int32_t>& column) {
@@ -105,30 +134,13 @@ void check_for_identifiers(RawSplit& split, const ReadOptions& options) {
     for (size_t i = 0; i < column.size(); ++i) values[column[i]].insert(groups[i]);
     return values;
   };
+  // By listing the classes, the user confirms that they name nobody.
   if (options.classes.empty() && !split.class_names.empty())
-    check_categories(patients_by(split.labels), patients, /*max_images=*/12, "the label",
+    check_categories(patients_by(split.labels), patients, kMaxImagesOfRareValue, "the label",
                      "--labels none does so, and if they are classes, list them with --classes", split);
-  check_categories(patients_by(annotations.sites), patients, /*max_images=*/12, "the site column",
+  check_categories(patients_by(split.annotations.sites), patients, kMaxImagesOfRareValue, "the site column",
                    "if they are sites, merge the small ones", split);
-  // Binary attributes such as "city=Rome" are regrouped into the categorical column from which they were encoded.
-  std::map<std::string, PatientsByValue> columns;
-  const size_t A = annotations.attribute_names.size();
-  for (size_t a = 0; a < A; ++a) {
-    const std::string& name = annotations.attribute_names[a];
-    PatientsByValue values;
-    for (int64_t i = 0; i < split.count; ++i) values[annotations.attributes[i * A + a]].insert(groups[i]);
-    if (are_record_numbers(values, patients, has_stated_groups(split)))
-      fail_for_identifier("the attribute " + name, split.name, "they look like record numbers or dates",
-                          "if it is a quantity, give it in a larger unit");
-    const bool is_binary = values.contains(1) && values.size() == 1 + values.count(0);
-    if (!is_binary) continue;
-    const size_t equals = name.find('=');
-    const std::string column = equals == name.npos ? "the list of attributes" : "the column " + name.substr(0, equals);
-    columns[column][a] = values[1];
-  }
-  for (const auto& [what, values] : columns)
-    check_categories(values, patients, /*max_images=*/patients / 20, what,
-                     "if they are categories, merge the rare ones", split);
+  check_attributes_for_identifiers(groups, patients, split);
 }
 
 }  // namespace agon

@@ -132,6 +132,47 @@ std::optional<RawSource> divided_again(RawSplit all, const std::vector<bool>& ch
   return std::nullopt;
 }
 
+/// Stores `source` with the splits that it has. If these include a test split, warns about near duplicates in it.
+RawSource with_given_splits(RawSource source, const StoreSplits& store) {
+  source = stored(std::move(source), store);
+  // Without a store, the search would decode all images just for this warning.
+  if (source.test && store) report_findings(source.train, find_near_duplicates(source.train, *source.test).warnings());
+  return source;
+}
+
+/// Names each unnamed class of `all` by its label.
+void name_classes_by_labels(RawSplit& all) {
+  const int64_t classes = detail::classes_of(all.name, all.count, all.labels, all.class_names);
+  for (int64_t c = std::ssize(all.class_names); c < classes; ++c) all.class_names.push_back(std::to_string(c));
+}
+
+/// Returns `all` with the `chosen` images as its test split, or with others if the chosen ones have near duplicates
+/// among the training images. `class_pattern` is RawSource::class_pattern.
+RawSource with_new_test_split(const RawSplit& all, const std::vector<bool>& chosen, const std::string& class_pattern,
+                              const StoreSplits& store) {
+  RawSource splits = stored(divided(all, chosen), store);
+  NearDuplicates duplicates = find_near_duplicates(splits.train, *splits.test);
+  // If most held-out images have a near duplicate in another class, the classes may be versions of the same images.
+  const bool classes_seem_versions = duplicates.relabeled > 4 && 3 * duplicates.relabeled > 2 * duplicates.examined;
+  if (classes_seem_versions && !class_pattern.empty() && has_multiples_of_one_class(all))
+    fail(ErrorCode::kData, "{}: {}; if they are classes, pass --images {}", all.name, kVersionsAsClasses,
+         shell_quote(class_pattern));
+
+  // Splitting again searches for all held-out images. If only a sample was examined, two hits are not worth that.
+  const int64_t tolerated = duplicates.examined == splits.test->count ? 0 : 2;
+  if (duplicates.found > tolerated)
+    if (const std::optional<RawSource> better = divided_again(all, chosen, splits)) {
+      splits = stored(*better, store);
+      duplicates = find_near_duplicates(splits.train, *splits.test);
+      report_findings(splits.train, {{Finding::kLayout, "Near duplicates stay on one side of the held-out split"}});
+    }
+
+  report_findings(splits.train, duplicates.warnings());
+  if (classes_seem_versions) report_findings(splits.train, {{Finding::kDoubtfulLabels, kVersionsAsClasses}});
+  check_split(splits.train, *splits.test);
+  return splits;
+}
+
 DataSource in_memory(const RawSource& raw) {
   DataSource source{.train = in_memory(raw.train)};
   if (raw.test) source.test = in_memory(*raw.test);
@@ -140,13 +181,15 @@ DataSource in_memory(const RawSource& raw) {
 
 /// Applies hold_out() to `raw`, and returns it in memory.
 DataSource in_memory_with_test(RawSource& raw) {
-  DataSource source;
-  raw = hold_out(std::move(raw), {}, [&](const RawSource& splits) {
-    source = in_memory(splits);
-    return source;
-  });
-  source.train.add_findings(raw.train.findings);
-  return source;
+  // hold_out() decodes the splits through this callback, whose last call gets the final ones.
+  DataSource decoded;
+  const auto store_in_memory = [&](const RawSource& splits) {
+    decoded = in_memory(splits);
+    return decoded;
+  };
+  raw = hold_out(std::move(raw), {}, store_in_memory);
+  decoded.train.add_findings(raw.train.findings);  // Those about near duplicates were made after decoding.
+  return decoded;
 }
 
 /// Returns true if `options` ask for another size or other channels than `data` have.
@@ -171,42 +214,55 @@ Dataset with_classes(const Dataset& data, const ReadOptions& options) {
   return Dataset(std::move(contents));
 }
 
-/// Applies `options` to a packed or built-in dataset, and warns about options that apply only to raw files. The samples
-/// are copied only if the options change them.
-DataSource with_options(DataSource source, const std::string& path, const ReadOptions& options) {
-  const Dataset& train = source.train;
-  if (!options.classes.empty()) {
-    if (train.classes() == 0) fail(ErrorCode::kData, "--classes lists classes, but {} has no labels; remove it", path);
-    source.train = with_classes(train, options);
-    if (source.test) source.test = with_classes(*source.test, options);
-  }
-  const bool lacks_sites = !options.site_column.empty() && train.annotations().sites.empty();
-  if (options.has_window() || !(options.labels + options.group_column + options.images + options.conditions).empty() ||
-      lacks_sites || options.mask_threshold || !options.mask_classes.empty())
+/// Logs a warning if `options` have settings that apply only to raw files, and so not to the packed `data` at `path`.
+void warn_about_raw_file_options(const Dataset& data, const std::string& path, const ReadOptions& options) {
+  const bool names_columns_or_patterns =
+      !(options.labels + options.group_column + options.images + options.conditions).empty();
+  const bool names_missing_sites = !options.site_column.empty() && data.annotations().sites.empty();
+  const bool maps_mask_values = options.mask_threshold || !options.mask_classes.empty();
+  if (options.has_window() || names_columns_or_patterns || names_missing_sites || maps_mask_values)
     log_warning(
         "{} is already converted, so --window, --labels, --mask-classes, --mask-threshold, patterns and columns have "
         "no effect on it",
         path);
-  if (!changes_samples(train, options)) {
-    check_window_allowed(train.pixel_info(), options, path);
-    // Data with only labels are not checked for identifiers again: in a small shard, many classes have one image.
-    if (!train.annotations().groups.empty() || !train.annotations().attributes.empty()) {
-      RawSplit checked = unpacked(train);
-      check_for_identifiers(checked, options);
-      source.train.add_findings(checked.findings);
-    }
-    source.train.add_findings(class_warnings(train.class_names()));
-    return source;
+}
+
+/// Makes the checks of read_raw() for `data` that do not pass through it, and adds their findings.
+void check_packed_as_is(Dataset& data, const std::string& path, const ReadOptions& options) {
+  check_window_allowed(data.pixel_info(), options, path);
+  // Data with only labels are not checked for identifiers again: in a small shard, many classes have one image.
+  if (!data.annotations().groups.empty() || !data.annotations().attributes.empty()) {
+    RawSplit checked = unpacked(data);
+    check_for_identifiers(checked, options);
+    data.add_findings(checked.findings);
   }
-  if (train.is_float() && changes_shape(train, options))
+  data.add_findings(class_warnings(data.class_names()));
+}
+
+/// Returns a copy of `source` that read_raw() has resized, flipped and converted as `options` say.
+DataSource converted_copy(const DataSource& source, const std::string& path, ReadOptions options) {
+  if (source.train.is_float() && changes_shape(source.train, options))
     fail(ErrorCode::kUsage, "--size and --channels apply to images, but {} contains floats; remove them", path);
-  // Run the samples through read_raw(), which resizes, flips and converts them.
-  const auto read = [&](const fs::path&, const ReadOptions&) {
-    return RawSource{unpacked(train), source.test ? std::optional(unpacked(*source.test)) : std::nullopt};
+  const auto read_from_memory = [&](const fs::path&, const ReadOptions&) {
+    return RawSource{unpacked(source.train), source.test ? std::optional(unpacked(*source.test)) : std::nullopt};
   };
-  ReadOptions remaining = options;
-  remaining.conditions.clear();
-  return in_memory(read_raw({.read = read}, path, remaining));
+  options.conditions.clear();  // The pattern has no effect here, and read_raw() would refuse it without conditions.
+  return in_memory(read_raw({.read = read_from_memory}, path, options));
+}
+
+/// Applies `options` to a packed or built-in dataset, and warns about options that apply only to raw files. The samples
+/// are copied only if the options change them.
+DataSource with_options(DataSource source, const std::string& path, const ReadOptions& options) {
+  if (!options.classes.empty()) {
+    if (source.train.classes() == 0)
+      fail(ErrorCode::kData, "--classes lists classes, but {} has no labels; remove it", path);
+    source.train = with_classes(source.train, options);
+    if (source.test) source.test = with_classes(*source.test, options);
+  }
+  warn_about_raw_file_options(source.train, path, options);
+  if (changes_samples(source.train, options)) return converted_copy(source, path, options);
+  check_packed_as_is(source.train, path, options);
+  return source;
 }
 
 /// Loads a packed file and its "-test" sibling. If there is no sibling and `with_test` is set, holds out a test split.
@@ -300,40 +356,17 @@ std::vector<bool> held_out_mask(const RawSplit& all) {
 RawSource hold_out(RawSource source, const ReadOptions& options, const StoreSplits& store) {
   RawSplit& all = source.train;
   const bool wants_split = options.holds_out() && !source.test && all.count >= kMinImagesToSplit;
-  if (wants_split) all.keys = [keys = split_keys(all)] { return keys; };  // Compute the keys only once.
-  const std::vector<bool> chosen = wants_split ? held_out_mask(all) : std::vector<bool>();
-  if (chosen.empty()) {
-    if (wants_split)
-      warn_about_split(
-          all, "it has too few distinct images or patients to hold any out: scores are computed on training images");
-    source = stored(std::move(source), store);
-    if (source.test && store)
-      report_findings(source.train, find_near_duplicates(source.train, *source.test).warnings());
-    return source;
-  }
-  // Name all classes now, because the highest label may end up in only one of the splits.
-  const int64_t classes = detail::classes_of(all.name, all.count, all.labels, all.class_names);
-  for (int64_t c = std::ssize(all.class_names); c < classes; ++c) all.class_names.push_back(std::to_string(c));
-  RawSource split = stored(divided(all, chosen), store);
-  NearDuplicates near = find_near_duplicates(split.train, *split.test);
-  // If most held-out images have a near duplicate in another class, the classes may be versions of the same images.
-  const bool are_versions = near.relabeled > 4 && 3 * near.relabeled > 2 * near.examined;
-  if (are_versions && !source.class_pattern.empty() && has_multiples_of_one_class(all))
-    fail(ErrorCode::kData, "{}: {}; if they are classes, pass --images {}", all.name, kVersionsAsClasses,
-         shell_quote(source.class_pattern));
-  // Splitting again searches for all held-out images. If only a sample was examined, two hits are not worth that.
-  const int64_t tolerated = near.examined == split.test->count ? 0 : 2;
-  if (near.found > tolerated)
-    if (const std::optional<RawSource> better = divided_again(all, chosen, split)) {
-      split = stored(*better, store);
-      near = find_near_duplicates(split.train, *split.test);
-      report_findings(split.train, {{Finding::kLayout, "Near duplicates stay on one side of the held-out split"}});
-    }
-  report_findings(split.train, near.warnings());
-  if (are_versions) report_findings(split.train, {{Finding::kDoubtfulLabels, kVersionsAsClasses}});
+  if (!wants_split) return with_given_splits(std::move(source), store);
 
-  check_split(split.train, *split.test);
-  return split;
+  all.keys = [keys = split_keys(all)] { return keys; };  // Compute the keys only once.
+  const std::vector<bool> chosen = held_out_mask(all);
+  if (chosen.empty()) {
+    warn_about_split(
+        all, "it has too few distinct images or patients to hold any out: scores are computed on training images");
+    return with_given_splits(std::move(source), store);
+  }
+  name_classes_by_labels(all);  // The highest label may end up in only one of the splits.
+  return with_new_test_split(all, chosen, source.class_pattern, store);
 }
 
 std::map<std::string, RawSplit> split_by_site(const RawSplit& all) {

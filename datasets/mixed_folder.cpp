@@ -18,11 +18,16 @@ namespace fs = std::filesystem;
 /// Generated samples do not count. Returns {images, arrays}.
 std::pair<int64_t, int64_t> count_sample_files(const fs::path& path, const std::string& kind) {
   const FileTree tree = open_file_tree(path);
-  const bool is_celeba = fs::absolute(path / "").lexically_normal().parent_path().filename() == "img_align_celeba";
+  const bool is_celeba_image_folder =
+      fs::absolute(path / "").lexically_normal().parent_path().filename() == "img_align_celeba";
   int64_t images = 0, arrays = 0;
   for (const FileTree::File& file : tree.files) try {
-      if ((kind != "folder" || file.path.ends_with(".npy")) && is_generated_file(tree, file.path)) continue;
-      if (kind == "celeba" && (is_celeba || file.path.starts_with("img_align_celeba/"))) continue;
+      // The format "folder" reads all images, so it is not worth opening each to look for a signature.
+      const bool may_be_left_out = kind != "folder" || file.path.ends_with(".npy");
+      if (may_be_left_out && is_generated_file(tree, file.path)) continue;
+      const bool is_read_as_celeba =
+          kind == "celeba" && (is_celeba_image_folder || file.path.starts_with("img_align_celeba/"));
+      if (is_read_as_celeba) continue;
       if (file.path.ends_with(".npy")) {
         // The format "arrays" reads the files at the top whose names have a role, such as x_train.npy.
         const bool is_read = kind == "arrays" && file.path.find('/') == std::string::npos &&
@@ -34,6 +39,14 @@ std::pair<int64_t, int64_t> count_sample_files(const fs::path& path, const std::
     } catch (const Error&) {  // an unreadable file is no data
     }
   return {images, arrays};
+}
+
+/// Returns true if data in the format `other` count as a second dataset in a folder that is read in the format `kind`.
+bool is_rival_format(const std::string& other, const std::string& kind) {
+  // count_sample_files() covers the first three. Parquet is never read, and MNIST is found as IDX.
+  const std::set<std::string> never_rivals = {"folder", "npy-folder", "celeba", "parquet", "mnist"};
+  const bool is_same_data = other == kind || (kind == "mnist" && other == "idx");
+  return !is_same_data && !never_rivals.contains(other);
 }
 
 }  // namespace
@@ -56,9 +69,8 @@ OtherData find_other_data(const fs::path& path, const std::string& kind) {
     found.push_back(fmt::format("{} .npy files", arrays));
     other.samples += arrays;
   }
-  const std::set<std::string> covered = {kind, "folder", "npy-folder", "celeba", "parquet", "mnist"};  // mnist is idx
   for (const Reader& format : readers())
-    if (!covered.contains(format.kind) && !(kind == "mnist" && format.kind == "idx") && format.recognizes(path))
+    if (is_rival_format(format.kind, kind) && format.recognizes(path))
       found.push_back("data in the format " + format.kind);
   if (!found.empty())
     other.message = fmt::format("reading it in the format {} leaves out {}", kind, format_list(found));

@@ -81,38 +81,86 @@ std::vector<int32_t> labels_in(const ClassNames& own, const ClassNames& all) {
   return labels;
 }
 
+/// Writes the masks of one `part` to `to`, with the mask values of `merged`.
+void copy_part_masks(const Annotations& part, const Annotations& merged, uint8_t* to) {
+  constexpr uint8_t kBackground = 0;
+  std::transform(part.masks->begin(), part.masks->end(), to, [&](uint8_t value) -> uint8_t {
+    if (!part.ignores(value)) return respell_mask_value(value, merged.mask_values);
+    // If the merged masks use this value for a class, an ignored pixel must not turn into that class.
+    return merged.ignores(value) ? value : kBackground;
+  });
+}
+
+/// Appends the attributes of the samples of `part` to `merged`, in the order of merged.attribute_names. An attribute
+/// that the part lacks is 0.
+void append_part_attributes(const Dataset& part, Annotations& merged) {
+  const Annotations& annotations = part.annotations();
+  std::vector<size_t> columns;
+  for (const std::string& name : merged.attribute_names)
+    columns.push_back(std::ranges::find(annotations.attribute_names, name) - annotations.attribute_names.begin());
+  const size_t A = annotations.attribute_names.size();
+  for (size_t i = 0; std::cmp_less(i, part.count()); ++i)
+    for (const size_t column : columns)
+      merged.attributes.push_back(column < A ? annotations.attributes[i * A + column] : 0);
+}
+
+/// Returns a key for the group of each sample of `parts`, or 0 if it has none. No two parts share a key.
+std::vector<uint64_t> group_keys_across(const std::vector<Dataset>& parts) {
+  std::vector<uint64_t> keys;
+  for (const Dataset& part : parts) {
+    const std::vector<int32_t>& groups = part.annotations().groups;
+    const uint64_t first_key = 1 + keys.size();  // The earlier parts have at most one group per sample.
+    for (int64_t i = 0; i < part.count(); ++i) keys.push_back(groups.empty() ? 0 : first_key + groups[i]);
+  }
+  return keys;
+}
+
 /// Concatenates the annotations of the `count` samples of `parts`, with the mask values and the attributes of `info`.
 Annotations concatenate_annotations(const std::vector<Dataset>& parts, int64_t count, const AnnotationInfo& info) {
   Annotations merged{.mask_values = info.mask_values, .attribute_names = info.attribute_names()};
   const int64_t area = parts.front().height() * parts.front().width();
   if (!info.mask_values.empty()) merged.masks = std::make_shared<SampleBuffer>(count * area);
-  std::vector<uint64_t> keys;  // the group of each sample so far, distinct between parts; 0: none
+  int64_t samples_before = 0;
   for (const Dataset& part : parts) {
-    const Annotations& annotations = part.annotations();
-    if (merged.masks && annotations.masks)
-      std::transform(annotations.masks->begin(), annotations.masks->end(), merged.masks->begin() + keys.size() * area,
-                     [&](uint8_t value) {
-                       if (annotations.ignores(value)) return merged.ignores(value) ? value : uint8_t{0};
-                       return respell_mask_value(value, info.mask_values);
-                     });
-    std::vector<size_t> columns;
-    for (const std::string& name : merged.attribute_names)
-      columns.push_back(std::ranges::find(annotations.attribute_names, name) - annotations.attribute_names.begin());
-    const size_t A = annotations.attribute_names.size();
-    const size_t samples_before = keys.size();
-    for (size_t i = 0; std::cmp_less(i, part.count()); ++i) {
-      // An attribute that this part lacks is 0.
-      for (const size_t column : columns)
-        merged.attributes.push_back(column < A ? annotations.attributes[i * A + column] : 0);
-      keys.push_back(annotations.groups.empty() ? 0 : 1 + samples_before + annotations.groups[i]);
-    }
+    if (merged.masks && part.annotations().masks)
+      copy_part_masks(part.annotations(), merged, merged.masks->data() + samples_before * area);
+    append_part_attributes(part, merged);
+    samples_before += part.count();
   }
-  if (std::ranges::max(keys) == 0) return merged;
-  merged.groups = detail::number_groups(keys);
-  merged.groups_are_guessed = std::ranges::any_of(parts, [](const Dataset& part) {
-    return part.annotations().groups.empty() || part.annotations().groups_are_guessed;
-  });
+  const std::vector<uint64_t> group_keys = group_keys_across(parts);
+  const bool has_groups = std::ranges::max(group_keys) != 0;
+  if (has_groups) {
+    merged.groups = detail::number_groups(group_keys);
+    merged.groups_are_guessed = std::ranges::any_of(parts, [](const Dataset& part) {
+      return part.annotations().groups.empty() || part.annotations().groups_are_guessed;
+    });
+  }
   return merged;
+}
+
+/// Sets the images or floats of `all` to those of `parts`, one after the other. A single part is shared, not copied.
+void set_concatenated_samples(const std::vector<Dataset>& parts, DatasetContents& all) {
+  const Dataset& first = parts.front();
+  if (parts.size() == 1) {
+    if (first.is_float())
+      all.floats = first.floats();
+    else
+      all.images = first.images();
+    all.storage = std::make_shared<Dataset>(first);
+    return;
+  }
+  const size_t value_bytes = first.is_float() ? sizeof(float) : sizeof(uint8_t);
+  const auto buffer = std::make_shared<SampleBuffer>(all.count * first.values_per_item() * value_bytes);
+  all.storage = buffer;
+  if (first.is_float()) {
+    float* to = buffer->as<float>();
+    all.floats = to;
+    for (const Dataset& part : parts) to = std::copy_n(part.floats(), part.count() * part.values_per_item(), to);
+  } else {
+    uint8_t* to = buffer->data();
+    all.images = to;
+    for (const Dataset& part : parts) to = std::copy_n(part.images(), part.count() * part.values_per_item(), to);
+  }
 }
 
 /// Concatenates datasets, and converts their labels, masks and attributes to those that `merged` describes. If there is
@@ -120,10 +168,10 @@ Annotations concatenate_annotations(const std::vector<Dataset>& parts, int64_t c
 Dataset concatenate(const std::vector<Dataset>& parts, const DatasetMetadata& merged) {
   const Dataset& first = parts.front();
   const ClassNames& classes = merged.classes;
-  if (parts.size() == 1 && keeps_labels(class_names_of(first), classes) &&
-      first.annotations().mask_values == merged.annotations.mask_values &&
-      first.annotations().attribute_names == merged.annotations.attribute_names())
-    return first;
+  const bool needs_no_change = parts.size() == 1 && keeps_labels(class_names_of(first), classes) &&
+                               first.annotations().mask_values == merged.annotations.mask_values &&
+                               first.annotations().attribute_names == merged.annotations.attribute_names();
+  if (needs_no_change) return first;
   DatasetContents all{.name = first.name(),
                       .channels = first.channels(),
                       .height = first.height(),
@@ -136,28 +184,15 @@ Dataset concatenate(const std::vector<Dataset>& parts, const DatasetMetadata& me
     const std::vector<int32_t> labels = labels_in(class_names_of(part), classes);
     for (const int32_t label : part.labels()) all.labels.push_back(labels[label]);
   }
-  // Points `all_values` to the concatenated values_of(part), which are either images or floats.
-  const auto append = [&]<class T>(const T*& all_values, auto values_of) {
-    all_values = values_of(first);
-    all.storage = std::make_shared<Dataset>(first);
-    if (parts.size() == 1) return;
-    const auto memory = std::make_shared<SampleBuffer>(all.count * first.values_per_item() * sizeof(T));
-    T* to = memory->as<T>();
-    for (const Dataset& part : parts) to = std::copy_n(values_of(part), part.count() * part.values_per_item(), to);
-    all_values = memory->as<T>();
-    all.storage = memory;
-  };
   set_units(all, units_of(first));
   all.annotations = concatenate_annotations(parts, all.count, merged.annotations);
   if (first.conditions()) {
     std::vector<Dataset> conditions;
     for (const Dataset& part : parts) conditions.push_back(*part.conditions());
-    all.conditions = std::make_shared<Dataset>(concatenate(conditions, {}));
+    const DatasetMetadata unlabeled{};
+    all.conditions = std::make_shared<Dataset>(concatenate(conditions, unlabeled));
   }
-  if (first.is_float())
-    append(all.floats, [](const Dataset& part) { return part.floats(); });
-  else
-    append(all.images, [](const Dataset& part) { return part.images(); });
+  set_concatenated_samples(parts, all);
   return Dataset(std::move(all));
 }
 
@@ -255,7 +290,8 @@ std::vector<uint8_t> common_mask_values(const std::vector<DatasetMetadata>& part
   std::vector<uint8_t> common = values_of(fullest);
   for (size_t i = 0; i < parts.size(); ++i) {
     const std::vector<uint8_t>& values = values_of(i);
-    if (values == common || values.size() == 1) continue;  // Without foreground, there is nothing to disagree on.
+    const bool has_only_background = values.size() == 1;  // Such masks fit any other values.
+    if (values == common || has_only_background) continue;
     if (values.empty())
       fail(ErrorCode::kData, "expected masks as in {}, found none in {}; add them, or pass --masks none everywhere",
            places[fullest], places[i]);
@@ -265,7 +301,7 @@ std::vector<uint8_t> common_mask_values(const std::vector<DatasetMetadata>& part
           "the masks of {} have the values {}, but those of {} have {}; at each, list the values of all classes in one "
           "order with --mask-classes, also of those that it lacks, or merge them with --mask-threshold 1",
           places[fullest], fmt::join(values_of(fullest), ","), places[i], fmt::join(values, ","));
-    common[1] = 1;
+    common[1] = 1;  // Both are binary, such as {0, 1} and {0, 255}, so they agree on {0, 1}.
   }
   return common;
 }
@@ -288,58 +324,123 @@ void add_attribute_kinds(const AnnotationInfo& part, AnnotationInfo& all) {
   }
 }
 
-/// Accumulates the mixture components and attribute statistics of one part into `all`. The deviations in `all` hold
-/// mean squares until merge_annotations() finishes. `labels` maps the part's labels to the merged ones, `total` is the
-/// number of samples in all parts, and `place` names the part in messages.
-void add_attribute_statistics(const AnnotationInfo& part, const std::vector<int32_t>& labels, double total,
-                              const std::string& place, AnnotationInfo& all) {
-  using Attribute = AnnotationInfo::Attribute;
-  const size_t first = all.components.size();
-  double share = 0;
-  for (const AnnotationInfo::Component& component : part.components) {
-    all.components.push_back({labels.at(component.label), component.count});
-    share += component.count / total;
-  }
-  for (Attribute& merged : all.attributes) {
-    const size_t a = index_of_attribute(part, merged.name);
-    const bool is_present = a < part.attributes.size();
-    if (!is_present && (merged.is_number || part.attributes.empty()))
+/// Throws Error(kData) if `part`, which messages call `place`, lacks an attribute of `all` that has no default.
+void check_missing_attributes(const AnnotationInfo& part, const std::string& place, const AnnotationInfo& all) {
+  for (const AnnotationInfo::Attribute& attribute : all.attributes) {
+    const bool is_missing = index_of_attribute(part, attribute.name) == part.attributes.size();
+    // A binary attribute such as "city=Rome" is missing wherever no sample has that value, so 0 is right for it. For a
+    // number, or for a part that was read without any attributes, 0 would be made-up data.
+    const bool defaults_to_zero = !attribute.is_number && !part.attributes.empty();
+    if (is_missing && !defaults_to_zero)
       fail(ErrorCode::kData,
            "expected the attribute \"{}\" in {} as in the others; add it, or pass --attributes none everywhere",
-           merged.name, place);
-    const Attribute attribute = is_present ? part.attributes[a] : Attribute();
+           attribute.name, place);
+  }
+}
+
+/// Appends the mixture components of `part` to those of `all`, with their means in the order of all.attributes.
+/// `labels` maps the part's labels to the merged ones.
+void append_mixture_components(const AnnotationInfo& part, const std::vector<int32_t>& labels, AnnotationInfo& all) {
+  std::vector<size_t> indices_in_part;
+  for (const AnnotationInfo::Attribute& attribute : all.attributes)
+    indices_in_part.push_back(index_of_attribute(part, attribute.name));
+  for (const AnnotationInfo::Component& component : part.components) {
+    all.components.push_back({labels.at(component.label), component.count});
+    for (const size_t a : indices_in_part) {
+      const bool is_present = a < part.attributes.size();
+      all.components.back().means.push_back(is_present ? component.means[a] : 0);
+    }
+  }
+}
+
+/// Returns the fraction of `total_samples` that `part` holds.
+double share_of_samples(const AnnotationInfo& part, double total_samples) {
+  double share = 0;
+  for (const AnnotationInfo::Component& component : part.components) share += component.count / total_samples;
+  return share;
+}
+
+/// Sets the mean, deviation and range of `merged` to those of the `total_samples` of all `parts` together. In a part
+/// that lacks the attribute, it counts as 0.
+void pool_attribute_statistics(const std::vector<DatasetMetadata>& parts, double total_samples,
+                               AnnotationInfo::Attribute& merged) {
+  using Attribute = AnnotationInfo::Attribute;
+  double mean_square = 0;
+  for (const DatasetMetadata& metadata : parts) {
+    const AnnotationInfo& part = metadata.annotations;
+    const size_t a = index_of_attribute(part, merged.name);
+    const Attribute attribute = a < part.attributes.size() ? part.attributes[a] : Attribute();
+    const double share = share_of_samples(part, total_samples);
     merged.mean += share * attribute.mean;
-    merged.deviation += share * (attribute.deviation * attribute.deviation + attribute.mean * attribute.mean);
+    mean_square += share * (attribute.deviation * attribute.deviation + attribute.mean * attribute.mean);
     merged.low = std::min(merged.low, attribute.low);
     merged.high = std::max(merged.high, attribute.high);
-    for (size_t c = 0; c < part.components.size(); ++c)
-      all.components[first + c].means.push_back(is_present ? part.components[c].means[a] : 0);
   }
+  merged.deviation = std::sqrt(std::max(0.0, mean_square - merged.mean * merged.mean));
+}
+
+/// Maps each label of `part` to its index in `classes`. Unlabeled data count as the single class 0.
+std::vector<int32_t> merged_labels_of(const DatasetMetadata& part, const ClassNames& classes) {
+  return part.classes.empty() ? std::vector{0} : labels_in(part.classes, classes);
 }
 
 /// Returns the annotations of all `parts` together, whose labels refer to `classes`. Attributes are matched by name,
 /// and a binary one is 0 in a part that lacks it. Throws Error(kData) if the parts are incompatible.
 AnnotationInfo merge_annotations(const std::vector<DatasetMetadata>& parts, const ClassNames& classes,
                                  const std::vector<std::string>& places) {
-  using Attribute = AnnotationInfo::Attribute;
   if (parts.size() == 1) return parts.front().annotations;
   AnnotationInfo all{.mask_values = common_mask_values(parts, places)};
-  double total = 0;
-  double components = 0;
+  double total_samples = 0;
+  double total_components = 0;
   for (const DatasetMetadata& part : parts) {
-    for (const AnnotationInfo::Component& component : part.annotations.components) total += component.count;
-    components += static_cast<double>(part.annotations.components.size());
+    for (const AnnotationInfo::Component& component : part.annotations.components) total_samples += component.count;
+    total_components += static_cast<double>(part.annotations.components.size());
     add_attribute_kinds(part.annotations, all);
   }
-  check_claim("combinations of attributes", components, kMaxClaimedClasses);
-  for (size_t i = 0; i < parts.size() && !all.attributes.empty(); ++i) {
-    const std::vector<int32_t> labels =
-        parts[i].classes.empty() ? std::vector{0} : labels_in(parts[i].classes, classes);
-    add_attribute_statistics(parts[i].annotations, labels, total, places[i], all);
+  check_claim("combinations of attributes", total_components, kMaxClaimedClasses);
+  if (all.attributes.empty()) return all;
+
+  for (size_t i = 0; i < parts.size(); ++i) {
+    append_mixture_components(parts[i].annotations, merged_labels_of(parts[i], classes), all);
+    check_missing_attributes(parts[i].annotations, places[i], all);
   }
-  for (Attribute& merged : all.attributes)
-    merged.deviation = std::sqrt(std::max(0.0, merged.deviation - merged.mean * merged.mean));
+  for (AnnotationInfo::Attribute& merged : all.attributes) pool_attribute_statistics(parts, total_samples, merged);
   return all;
+}
+
+/// Returns the sample counts [workers][classes] of the workers of all `parts`, in the order of `classes`.
+std::vector<std::vector<int64_t>> merge_class_counts(const std::vector<DatasetMetadata>& parts,
+                                                     const ClassNames& classes) {
+  double workers = 0;
+  for (const DatasetMetadata& part : parts) workers += static_cast<double>(part.workers.size());
+  check_claim("class counts (workers times classes)", workers * static_cast<double>(classes.size()), kMaxClassCounts);
+  std::vector<std::vector<int64_t>> merged;
+  for (const DatasetMetadata& part : parts) {
+    const std::vector<int32_t> labels = merged_labels_of(part, classes);
+    for (const std::vector<int64_t>& part_counts : part.workers) {
+      std::vector<int64_t>& counts = merged.emplace_back(std::max<size_t>(1, classes.size()));
+      for (size_t label = 0; label < std::min(part_counts.size(), labels.size()); ++label)
+        counts[labels[label]] += part_counts[label];
+    }
+  }
+  return merged;
+}
+
+/// Returns one checksum for the samples of all `parts`, and for how their labels map to `classes`.
+uint64_t merge_checksums(const std::vector<DatasetMetadata>& parts, const ClassNames& classes) {
+  const auto combined = [](uint64_t first, uint64_t second) -> uint64_t {
+    const uint64_t both[] = {first, second};
+    return checksum64(both, sizeof(both));
+  };
+  uint64_t checksum = 0;
+  for (size_t i = 0; i < parts.size(); ++i) {
+    checksum = i == 0 ? parts[i].checksum : combined(checksum, parts[i].checksum);
+    if (keeps_labels(parts[i].classes, classes)) continue;
+    // A renamed class may change the labels, and a resumed run must notice that.
+    const std::vector<int32_t> labels = merged_labels_of(parts[i], classes);
+    checksum = combined(checksum, checksum64(labels.data(), labels.size() * sizeof(int32_t)));
+  }
+  return checksum;
 }
 
 /// Returns metadata with the workers of all `parts`, whose class counts refer to common_classes(). Throws Error(kData)
@@ -351,29 +452,12 @@ DatasetMetadata merge_metadata(const std::vector<DatasetMetadata>& parts, const 
   DatasetMetadata all = parts.front();
   all.classes = common_classes(parts, places);
   all.annotations = merge_annotations(parts, all.classes, places);
-  double workers = 0;
-  for (const DatasetMetadata& part : parts) workers += static_cast<double>(part.workers.size());
-  check_claim("class counts (workers times classes)", workers * static_cast<double>(all.classes.size()),
-              kMaxClassCounts);
-  all.workers.clear();
+  all.workers = merge_class_counts(parts, all.classes);
+  all.checksum = merge_checksums(parts, all.classes);
   all.checksums.clear();
-  const auto add_checksum = [&](uint64_t more) {
-    const uint64_t both[] = {all.checksum, more};
-    all.checksum = checksum64(both, sizeof(both));
-  };
   for (const DatasetMetadata& part : parts) {
-    const std::vector<int32_t> labels = part.classes.empty() ? std::vector{0} : labels_in(part.classes, all.classes);
-    for (const std::vector<int64_t>& part_counts : part.workers) {
-      std::vector<int64_t>& counts = all.workers.emplace_back(std::max<size_t>(1, all.classes.size()));
-      for (size_t label = 0; label < std::min(part_counts.size(), labels.size()); ++label)
-        counts[labels[label]] += part_counts[label];
-    }
     all.checksums.insert(all.checksums.end(), part.checksums.begin(), part.checksums.end());
     all.warnings.insert(part.warnings.begin(), part.warnings.end());
-    if (&part != &parts.front()) add_checksum(part.checksum);
-    // A renamed class may change the labels, and a resumed run must notice that.
-    if (!keeps_labels(part.classes, all.classes))
-      add_checksum(checksum64(labels.data(), labels.size() * sizeof(int32_t)));
   }
   return all;
 }
@@ -384,27 +468,28 @@ class DifferenceFinder {
   /// Logs warnings if `part`, which messages call `place`, differs from an earlier part in the meaning of its pixels or
   /// in its classes. Each of the two is reported against only the first such part.
   void add(const DatasetMetadata& part, const std::string& place) {
-    constexpr size_t kMaxKinds = 16;
+    constexpr size_t kMaxRemembered = 16;
     const auto is_same = [&](const Part& seen) { return seen.pixels == part.pixels && seen.classes == part.classes; };
-    if (kinds_.size() == kMaxKinds || std::ranges::any_of(kinds_, is_same)) return;
+    if (remembered_.size() == kMaxRemembered || std::ranges::any_of(remembered_, is_same)) return;
     // Labels that derive from masks depend on which structures a part happens to show, so they may differ.
     const bool is_labeled_by_masks =
         !part.annotations.mask_values.empty() && std::ranges::all_of(part.classes, is_foreground_class);
-    std::vector<std::string> pixels;
-    std::string classes;
-    for (const Part& seen : kinds_) {
-      if (pixels.empty()) pixels = pixel_differences(seen.pixels, seen.place, part.pixels, place);
-      if (classes.empty() && !is_labeled_by_masks)
-        classes = class_difference(seen.classes, seen.place, part.classes, place, /*subset_is_fine=*/true);
+    std::vector<std::string> pixel_messages;
+    std::string class_message;
+    for (const Part& seen : remembered_) {
+      if (pixel_messages.empty()) pixel_messages = pixel_differences(seen.pixels, seen.place, part.pixels, place);
+      if (class_message.empty() && !is_labeled_by_masks)
+        class_message = class_difference(seen.classes, seen.place, part.classes, place, /*subset_is_fine=*/true);
     }
-    for (const std::string& message : pixels) log_warning("warning: {}", message);
-    if (!classes.empty()) log_warning("warning: {}", classes);
+    for (const std::string& message : pixel_messages) log_warning("warning: {}", message);
+    if (!class_message.empty()) log_warning("warning: {}", class_message);
+
     // Remember this part for later comparisons only if it differs from the earlier ones, or has more properties.
+    const bool differs = !pixel_messages.empty() || !class_message.empty();
     const auto covers = [&](const Part& seen) {
       return seen.classes.size() >= part.classes.size() && seen.pixels.covers(part.pixels);
     };
-    if (!pixels.empty() || !classes.empty() || std::ranges::none_of(kinds_, covers))
-      kinds_.push_back({place, part.classes, part.pixels});
+    if (differs || std::ranges::none_of(remembered_, covers)) remembered_.push_back({place, part.classes, part.pixels});
   }
 
  private:
@@ -413,7 +498,7 @@ class DifferenceFinder {
     ClassNames classes;
     PixelInfo pixels;
   };
-  std::vector<Part> kinds_;
+  std::vector<Part> remembered_;
 };
 
 /// Checks that a site's metadata describes its local datasets, if it has any.
@@ -431,6 +516,122 @@ void check_metadata(const Site& site) {
         fail(ErrorCode::kData, "class \"{}\" of {} is missing from the metadata of site {}; create it with load_site()",
              name, data.name(), metadata.site);
   }
+}
+
+/// Parses the output of DatasetMetadata::to_json(), and bounds its sizes, but does not check that they fit together.
+/// Returns nullopt if a key is missing or has the wrong type.
+std::optional<DatasetMetadata> parse_site_metadata(const std::string& text) try {
+  constexpr const char* kSource = "the metadata of a site";
+  const auto values_in = [](const std::array<int64_t, 3>& shape) {
+    return static_cast<double>(shape[0]) * static_cast<double>(shape[1]) * static_cast<double>(shape[2]);
+  };
+  const nlohmann::json json = parse_json(text);
+  DatasetMetadata parsed;
+  json.at("site").get_to(parsed.site);
+  const auto shape = json.at("shape").get<std::array<int64_t, 3>>();
+  parsed.channels = shape[0];
+  parsed.height = shape[1];
+  parsed.width = shape[2];
+  json.at("points").get_to(parsed.points);
+  json.at("classes").get_to(parsed.classes);
+  json.at("workers").get_to(parsed.workers);
+  parsed.checksum = json.value("checksum", uint64_t{0});
+  parsed.checksums.resize(parsed.workers.size());  // They stay 0 if the site withholds them.
+  if (parsed.checksum != 0) json.at("checksums").get_to(parsed.checksums);
+  check_claim("values in a sample", values_in(shape), kMaxClaimedValues);
+  check_claim("classes", static_cast<double>(parsed.classes.size()), kMaxClaimedClasses);
+  check_claim("workers", static_cast<double>(parsed.workers.size()), kMaxClaimedWorkers);
+
+  parsed.units = SampleUnits::from_json(json.value("units", ""), parsed.channels, parsed.height, parsed.width, kSource);
+  parsed.annotations = AnnotationInfo::from_json(json.value("annotations", ""), kSource);
+  parsed.pixels = PixelInfo::from_json(json.value("pixels", ""), kSource);
+  if (json.contains("warnings"))
+    parsed.warnings = parse_warning_kinds(UntrustedJson::parse(text, kSource).at("warnings"));
+  if (json.contains("conditions")) {
+    const auto [C, H, W] = json.at("conditions").get<std::array<int64_t, 3>>();
+    check_claim("values in a condition", values_in({C, H, W}), kMaxClaimedValues);
+    parsed.conditions = Shape{H, W, C};
+  }
+  return parsed;
+} catch (const nlohmann::json::exception&) {
+  return std::nullopt;
+}
+
+/// Returns true if each side of the samples and their conditions is a positive 32-bit number.
+bool has_valid_shapes(const DatasetMetadata& site) {
+  const auto is_side = [](int64_t side) { return side >= 1 && side <= INT32_MAX; };
+  if (!is_side(site.channels) || !is_side(site.height) || !is_side(site.width)) return false;
+  const std::optional<Shape>& conditions = site.conditions;
+  return !conditions || (is_side(conditions->channels) && is_side(conditions->height) && is_side(conditions->width));
+}
+
+/// Returns true if each worker has a checksum and a count for each class, each mixture component has one of these
+/// classes, and there are 1 to INT32_MAX samples in all.
+bool has_valid_sample_counts(const DatasetMetadata& site) {
+  const int64_t classes = std::max<int64_t>(1, std::ssize(site.classes));  // Unlabeled data count as one class.
+  if (site.checksums.size() != site.workers.size()) return false;
+  for (const AnnotationInfo::Component& component : site.annotations.components)
+    if (component.label >= classes) return false;
+  int64_t total = 0;
+  for (const std::vector<int64_t>& counts : site.workers) {
+    if (std::ssize(counts) != classes) return false;
+    for (const int64_t count : counts) {
+      if (count < 0 || count > INT32_MAX - total) return false;
+      total += count;
+    }
+  }
+  return total > 0;
+}
+
+/// Returns true if the names of the site and its classes are safe to use in messages and file names.
+bool has_printable_names(const DatasetMetadata& metadata) {
+  const auto is_printable = [](const std::string& name) { return name.size() <= 255 && one_line(name) == name; };
+  const std::string& site = metadata.site;
+  const bool is_file_name = !site.empty() && site.size() <= 100 && site.find('/') == std::string::npos;
+  return is_file_name && is_printable(site) && std::ranges::all_of(metadata.classes, is_printable);
+}
+
+/// Returns the packed files in the folder `path`, one per worker. Returns none if `path` is another kind of dataset.
+std::vector<std::string> packed_worker_files(const std::string& path, const ReadOptions& options) {
+  std::error_code ignored;
+  if (!fs::is_directory(path, ignored)) return {};
+  const std::vector<std::string> entries = list_data_paths(path, options);
+  std::vector<std::string> packed;
+  std::copy_if(entries.begin(), entries.end(), std::back_inserter(packed), is_packed);
+  // Generated samples that were saved beside raw data do not make the folder one of packed files.
+  const bool holds_raw_data = std::ranges::all_of(packed, is_generated) && packed.size() < entries.size();
+  if (holds_raw_data) return {};
+  erase_generated(packed);
+  for (const std::string& entry : entries)
+    if (fs::is_directory(entry, ignored))
+      fail(ErrorCode::kData,
+           "expected only packed files (one per worker) in {}, found the folder {} as well; move it out", path,
+           fs::path(entry).filename().string());
+  return packed;
+}
+
+/// Logs a warning if the masks of `site` are all empty, and another if it lacks some of the attributes of `all` sites.
+void warn_about_missing_annotations(const DatasetMetadata& site, const AnnotationInfo& all) {
+  const bool has_only_background = site.annotations.mask_values.size() == 1;
+  if (has_only_background)
+    log_warning(
+        "warning: all masks of site {} are empty; if its images were not annotated, they teach that what they "
+        "show is background",
+        site.site);
+  std::vector<std::string> lacking = all.attribute_names();
+  for (const AnnotationInfo::Attribute& attribute : site.annotations.attributes) std::erase(lacking, attribute.name);
+  if (!lacking.empty())
+    log_warning("warning: site {} lacks the attributes {:.200}, which are taken as 0 there", site.site,
+                format_list(lacking));
+}
+
+/// Logs a warning if the `evaluation` data differ from the `sites` in the meaning of their pixels, or in their classes.
+void warn_about_evaluation_data(const Sites& sites, const DatasetMetadata& evaluation) {
+  const DatasetMetadata& first = sites.metadata().front();
+  warn_about_pixels(first.pixels, "site " + first.site, evaluation.pixels, "the evaluation data");
+  const std::string message = class_difference(sites.all().classes, "the federation", evaluation.classes,
+                                               "the evaluation data", /*subset_is_fine=*/false);
+  if (!message.empty()) log_warning("warning: {}", message);
 }
 
 }  // namespace
@@ -458,88 +659,24 @@ std::string DatasetMetadata::to_json() const {
 
 DatasetMetadata DatasetMetadata::from_json(const std::string& text) {
   check_claim("bytes of metadata", static_cast<double>(text.size()), kMaxMetadataBytes);
-  DatasetMetadata parsed;
-  int64_t total = 0;
-  bool valid = true;
-  const auto in_range = [](int64_t number, int64_t min) { return number >= min && number <= INT32_MAX; };
-  try {
-    const nlohmann::json json = parse_json(text);
-    json.at("site").get_to(parsed.site);
-    const auto shape = json.at("shape").get<std::array<int64_t, 3>>();
-    parsed.channels = shape[0];
-    parsed.height = shape[1];
-    parsed.width = shape[2];
-    json.at("points").get_to(parsed.points);
-    json.at("classes").get_to(parsed.classes);
-    json.at("workers").get_to(parsed.workers);
-    parsed.checksum = json.value("checksum", uint64_t{0});
-    parsed.checksums.resize(parsed.workers.size());
-    if (parsed.checksum != 0) json.at("checksums").get_to(parsed.checksums);
-    check_claim("values in a sample",
-                static_cast<double>(shape[0]) * static_cast<double>(shape[1]) * static_cast<double>(shape[2]),
-                kMaxClaimedValues);
-    check_claim("classes", static_cast<double>(parsed.classes.size()), kMaxClaimedClasses);
-    check_claim("workers", static_cast<double>(parsed.workers.size()), kMaxClaimedWorkers);
-    parsed.units =
-        SampleUnits::from_json(json.value("units", ""), shape[0], shape[1], shape[2], "the metadata of a site");
-    parsed.annotations = AnnotationInfo::from_json(json.value("annotations", ""), "the metadata of a site");
-    valid = parsed.checksums.size() == parsed.workers.size();
-    for (const AnnotationInfo::Component& component : parsed.annotations.components)
-      valid = valid && component.label < std::max<int64_t>(1, std::ssize(parsed.classes));
-    parsed.pixels = PixelInfo::from_json(json.value("pixels", ""), "the metadata of a site");
-    if (json.contains("warnings"))
-      parsed.warnings = parse_warning_kinds(UntrustedJson::parse(text, "the metadata of a site").at("warnings"));
-    if (json.contains("conditions")) {
-      const auto [C, H, W] = json.at("conditions").get<std::array<int64_t, 3>>();
-      check_claim("values in a condition", static_cast<double>(C) * static_cast<double>(H) * static_cast<double>(W),
-                  kMaxClaimedValues);
-      valid = valid && in_range(C, 1) && in_range(H, 1) && in_range(W, 1);
-      parsed.conditions = Shape{H, W, C};
-    }
-    for (const int64_t side : shape) valid = valid && in_range(side, 1);
-  } catch (const nlohmann::json::exception&) {
-    valid = false;
-  }
-  for (const std::vector<int64_t>& counts : parsed.workers) {
-    valid = valid && counts.size() == std::max<size_t>(1, parsed.classes.size());
-    for (const int64_t count : counts) {
-      valid = valid && in_range(count, 0);
-      if (valid) total += count;
-      valid = valid && in_range(total, 0);
-    }
-  }
-  // Names end up in messages and file names.
-  const auto is_printable = [](const std::string& name) { return name.size() <= 255 && one_line(name) == name; };
-  valid = valid && !parsed.site.empty() && parsed.site.size() <= 100 && parsed.site.find('/') == std::string::npos &&
-          is_printable(parsed.site) && std::ranges::all_of(parsed.classes, is_printable);
-  if (!valid || total == 0)
+  std::optional<DatasetMetadata> parsed = parse_site_metadata(text);
+  const bool is_valid =
+      parsed && has_valid_shapes(*parsed) && has_valid_sample_counts(*parsed) && has_printable_names(*parsed);
+  if (!is_valid)
     fail(ErrorCode::kData,
          "invalid dataset metadata for a site: expected at least one sample, printable class names of up to 255 bytes, "
          "and a site name of "
          "1 to 100 characters without \"/\"; check the names, and that all machines run the same agon release");
-  return parsed;
+  return std::move(*parsed);
 }
 
 Site load_site(const std::string& path, std::string name, ReadOptions options) {
   ReadingReport report(options);
   options.data_dependent = false;
-  std::error_code ignored;
-  std::vector<std::string> files;
-  // A folder of packed files has one worker per file. Anything else is the dataset of a single worker.
-  if (fs::is_directory(path, ignored)) {
-    const std::vector<std::string> entries = list_data_paths(path, options);
-    std::copy_if(entries.begin(), entries.end(), std::back_inserter(files), is_packed);
-    if (std::ranges::all_of(files, is_generated) && files.size() < entries.size()) files.clear();
-    erase_generated(files);
-    for (const std::string& other : entries)
-      if (!files.empty() && fs::is_directory(other, ignored))
-        fail(ErrorCode::kData,
-             "expected only packed files (one per worker) in {}, found the folder {} as well; move it out", path,
-             fs::path(other).filename().string());
-  }
+  std::vector<std::string> files = packed_worker_files(path, options);
   Findings warnings;
   if (files.empty())
-    files = {path};
+    files = {path};  // The whole path is the dataset of a single worker.
   else if (const OtherData other = find_other_data(path, "packed"); !other.message.empty())
     warnings.push_back({Finding::kOtherData, other.message});
   ReadingReport::add(path, warnings);
@@ -550,8 +687,10 @@ Site load_site(const std::string& path, std::string name, ReadOptions options) {
   data.front().add_findings(warnings);
   if (name.empty()) name = name_of(path);
   Site site = make_site(name, std::move(data));
-  DifferenceFinder finder;
-  for (size_t n = 0; files.size() > 1 && n < files.size(); ++n) finder.add(metadata_of(site.data[n]), files[n]);
+  if (files.size() > 1) {
+    DifferenceFinder finder;
+    for (size_t n = 0; n < files.size(); ++n) finder.add(metadata_of(site.data[n]), files[n]);
+  }
   return site;
 }
 
@@ -676,29 +815,15 @@ void warn_about_differences(const DataSource& source) {
   if (!source.sites) return;
   DifferenceFinder finder;
   for (const DatasetMetadata& site : source.sites->metadata()) finder.add(site, "site " + site.site);
-  const AnnotationInfo& all = source.sites->all().annotations;
+  // A process that holds data has already shown its warnings while reading.
+  const bool holds_data = source.sites->local_dataset().count() != 0;
   for (const DatasetMetadata& site : source.sites->metadata()) {
-    if (source.sites->local_dataset().count() == 0)  // A process that holds data has shown its warnings while reading.
+    if (!holds_data)
       for (const Finding::Kind kind : site.warnings) log_warning("warning: site {}: {}", site.site, warning_text(kind));
-    if (site.annotations.mask_values.size() == 1)
-      log_warning(
-          "warning: all masks of site {} are empty; if its images were not annotated, they teach that what they "
-          "show is background",
-          site.site);
-    std::vector<std::string> lacking = all.attribute_names();
-    for (const AnnotationInfo::Attribute& attribute : site.annotations.attributes) std::erase(lacking, attribute.name);
-    if (!lacking.empty())
-      log_warning("warning: site {} lacks the attributes {:.200}, which are taken as 0 there", site.site,
-                  format_list(lacking));
+    warn_about_missing_annotations(site, source.sites->all().annotations);
   }
-  if (source.train.count() == 0) return;
-  const DatasetMetadata evaluation = metadata_of(source.train);
-  const DatasetMetadata& first = source.sites->metadata().front();
-  warn_about_pixels(first.pixels, "site " + first.site, evaluation.pixels, "the evaluation data");
-  if (const std::string message = class_difference(source.sites->all().classes, "the federation", evaluation.classes,
-                                                   "the evaluation data", /*subset_is_fine=*/false);
-      !message.empty())
-    log_warning("warning: {}", message);
+  const Dataset& evaluation_data = source.train;
+  if (evaluation_data.count() != 0) warn_about_evaluation_data(*source.sites, metadata_of(evaluation_data));
 }
 
 }  // namespace agon

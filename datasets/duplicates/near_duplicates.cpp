@@ -328,7 +328,12 @@ class Search {
   /// share its fine texture. With `is_lenient`, a larger distance suffices if the other candidates are much farther.
   std::vector<int64_t> find(const Thumbnail& query, bool is_lenient, const std::function<bool(int64_t)>& skips) const {
     const PoseHashes query_hashes(query);
-    std::vector<std::tuple<int64_t, float, float>> near;
+    struct Undecided {
+      int64_t image;
+      float distance;
+      float agreement;  // see texture_agreement()
+    };
+    std::vector<Undecided> undecided;  // They are judged once the farthest candidate is known.
     std::vector<int64_t> found;
     float farthest = 0;
     for (const auto& [bits, image, pose_index] : index_.nearest(query_hashes.hashes, kCandidates, skips)) {
@@ -341,9 +346,9 @@ class Search {
       if (differs_by_noise(query, pose, whole))
         found.push_back(image);
       else
-        near.emplace_back(image, distance, texture_agreement(patch_of(query, pose), original));
+        undecided.push_back({image, distance, texture_agreement(patch_of(query, pose), original)});
     }
-    for (const auto& [image, distance, agreement] : near) {
+    for (const auto& [image, distance, agreement] : undecided) {
       const bool is_close_match = distance < kMaxDistance && agreement > 0.15f + 4 * distance;
       const bool stands_out = agreement > 0.2f && 3 * distance < farthest;
       if (is_close_match || (is_lenient && stands_out)) found.push_back(image);
@@ -371,9 +376,10 @@ class Search {
 NearDuplicates find_near_duplicates(const RawSplit& train, const RawSplit& test) {
   using namespace near_duplicates;
   constexpr int64_t kMinSide = 16, kPairs = 1 << 20;
-  if (train.count == 0 || std::min(train.height, train.width) < kMinSide ||
-      std::tie(train.channels, train.height, train.width) != std::tie(test.channels, test.height, test.width))
-    return {};
+  const bool have_same_shape =
+      std::tie(train.channels, train.height, train.width) == std::tie(test.channels, test.height, test.width);
+  if (train.count == 0 || std::min(train.height, train.width) < kMinSide || !have_same_shape) return {};
+  // Examine 64 to 128 evenly spaced test images: the fewer, the more training images there are to compare with.
   NearDuplicates result{.examined = std::min(test.count, std::clamp<int64_t>(kPairs / train.count, 64, 128))};
   const Search search(train, result.examined);
   std::vector<std::vector<int64_t>> originals(result.examined);
@@ -383,7 +389,7 @@ NearDuplicates find_near_duplicates(const RawSplit& train, const RawSplit& test)
   });
   for (int64_t q = 0; q < result.examined; ++q) {
     if (originals[q].empty()) continue;
-    if (result.found == 0) {
+    if (result.found == 0) {  // The first pair is the example for the warning.
       result.test = index_of(q);
       result.train = originals[q][0];
     }

@@ -22,51 +22,68 @@ std::array<int64_t, 256> mask_areas(std::span<const uint8_t> mask) {
   return areas;
 }
 
+namespace {
+
+/// Holds how much of each pixel of a resized mask one class covers.
+struct ClassCoverage {
+  uint8_t value;
+  std::vector<uint8_t> covered;  ///< [to_height, to_width], from 0 to 255
+};
+
+/// Returns the values in `mask`, ordered by area, and then by their first pixel. The values themselves must not decide,
+/// because a MaskDecoder assigns them in an order that depends on its threads.
+std::vector<uint8_t> mask_values_by_area(std::span<const uint8_t> mask) {
+  const std::array<int64_t, 256> areas = mask_areas(mask);
+  std::vector<uint8_t> values;
+  for (int value = 0; value < 256; ++value)
+    if (areas[value] > 0) values.push_back(static_cast<uint8_t>(value));
+  std::ranges::sort(values, [&](uint8_t a, uint8_t b) {
+    if (areas[a] != areas[b]) return areas[a] > areas[b];
+    return std::ranges::find(mask, a) < std::ranges::find(mask, b);
+  });
+  return values;
+}
+
+/// Gives a class the pixels of `resized` that it covers most, if it has kept less than 90% of its expected area.
+/// Otherwise thin or small structures would vanish.
+void restore_lost_area(const ClassCoverage& coverage, std::vector<uint8_t>& resized) {
+  const std::vector<uint8_t>& covered = coverage.covered;
+  const int64_t expected =
+      std::max<int64_t>(1, (std::accumulate(covered.begin(), covered.end(), int64_t{0}) + 127) / 255);
+  const int64_t kept = std::ranges::count(resized, coverage.value);
+  if (10 * kept >= 9 * expected) return;
+  std::vector<uint32_t> lost;
+  for (uint32_t p = 0; p < covered.size(); ++p)
+    if (covered[p] > 0 && resized[p] != coverage.value) lost.push_back(p);
+  // Multiplicative hashing spreads ties over the image.
+  std::ranges::sort(lost, {}, [&](uint32_t p) { return std::pair(-covered[p], p * 2654435769u); });
+  for (const uint32_t p : std::span(lost).first(std::min<size_t>(lost.size(), expected - kept)))
+    resized[p] = coverage.value;
+}
+
+}  // namespace
+
 std::vector<uint8_t> resize_mask(std::span<const uint8_t> mask, int64_t width, int64_t to_height, int64_t to_width,
                                  std::optional<Resize> mode) {
   const int64_t height = std::ssize(mask) / width;
   if (height == to_height && width == to_width) return {mask.begin(), mask.end()};
-  struct Class {
-    uint8_t value;
-    std::vector<uint8_t> covered = {};  // [to_height, to_width], from 0 to 255
-  };
-  // Order the classes by area, and then by their first pixel. The values themselves must not decide, because a
-  // MaskDecoder assigns them in an order that depends on its threads.
-  const std::array<int64_t, 256> areas = mask_areas(mask);
-  std::vector<Class> classes;
-  for (int value = 0; value < 256; ++value)
-    if (areas[value] > 0) classes.push_back({static_cast<uint8_t>(value)});
-  std::ranges::sort(classes, [&](const Class& a, const Class& b) {
-    if (areas[a.value] != areas[b.value]) return areas[a.value] > areas[b.value];
-    return std::ranges::find(mask, a.value) < std::ranges::find(mask, b.value);
-  });
 
   // Resize an indicator image of each class, and give each pixel the class that covers most of it.
-  std::vector<uint8_t> resized(to_height * to_width), best(resized.size());
+  std::vector<ClassCoverage> classes;
+  std::vector<uint8_t> resized(to_height * to_width);
+  std::vector<uint8_t> best_coverage(resized.size());
   Image indicator{height, width, 1, std::vector<uint8_t>(mask.size())};
-  for (auto& [value, covered] : classes) {
+  for (const uint8_t value : mask_values_by_area(mask)) {
     for (size_t p = 0; p < mask.size(); ++p) indicator.pixels[p] = mask[p] == value ? 255 : 0;
-    covered = resize(indicator, to_height, to_width, mode).pixels;
+    std::vector<uint8_t> covered = resize(indicator, to_height, to_width, mode).pixels;
     for (size_t p = 0; p < covered.size(); ++p)
-      if (covered[p] > best[p]) {
-        best[p] = covered[p];
+      if (covered[p] > best_coverage[p]) {
+        best_coverage[p] = covered[p];
         resized[p] = value;
       }
+    classes.push_back({value, std::move(covered)});
   }
-  // A class that has kept less than 90% of its expected area takes back the pixels that it covers most.
-  for (const auto& [value, covered] : classes) {
-    const int64_t expected =
-        std::max<int64_t>(1, (std::accumulate(covered.begin(), covered.end(), int64_t{0}) + 127) / 255);
-    const int64_t kept = std::ranges::count(resized, value);
-    if (10 * kept >= 9 * expected) continue;
-    std::vector<uint32_t> pixels;
-    for (uint32_t p = 0; p < covered.size(); ++p)
-      if (covered[p] > 0 && resized[p] != value) pixels.push_back(p);
-    // Multiplicative hashing spreads ties over the image.
-    std::ranges::sort(pixels, {}, [&cover = covered](uint32_t p) { return std::pair(-cover[p], p * 2654435769u); });
-    for (const uint32_t p : std::span(pixels).first(std::min<size_t>(pixels.size(), expected - kept)))
-      resized[p] = value;
-  }
+  for (const ClassCoverage& coverage : classes) restore_lost_area(coverage, resized);
   return resized;
 }
 
@@ -200,6 +217,17 @@ std::vector<uint8_t> overlay_masks(std::span<const uint8_t> images, int64_t heig
 
 Dataset overlay_masks(const Dataset& data) {
   const int64_t area = data.height() * data.width(), channels = data.channels();
+  const auto draw_outlines = [&](int64_t index, uint8_t* planes) {
+    const auto mask = data.annotations().masks->begin() + index * area;
+    const Annotations one_mask{.masks = std::make_shared<SampleBuffer>(std::span(mask, area)),
+                               .mask_values = data.annotations().mask_values};
+    // Transpose from [C, H, W] to [H, W, C], draw the outlines, and transpose back.
+    std::vector<uint8_t> image(channels * area);
+    for (int64_t i = 0; i < channels * area; ++i)
+      image[i % area * channels + i / area] = data.images()[index * channels * area + i];
+    const std::vector<uint8_t> rgb = overlay_masks(image, data.height(), data.width(), channels, one_mask);
+    for (int64_t i = 0; i < 3 * area; ++i) planes[i] = rgb[i % area * 3 + i / area];
+  };
   return in_memory(RawSplit{.name = data.name(),
                             .count = data.count(),
                             .channels = 3,
@@ -207,17 +235,7 @@ Dataset overlay_masks(const Dataset& data) {
                             .width = data.width(),
                             .labels = data.labels(),
                             .class_names = data.class_names(),
-                            .image = [&](int64_t index, uint8_t* planes) {
-                              const auto mask = data.annotations().masks->begin() + index * area;
-                              // Transpose from [C, H, W] to [H, W, C], draw the outlines, and transpose back.
-                              std::vector<uint8_t> image(channels * area);
-                              for (int64_t i = 0; i < channels * area; ++i)
-                                image[i % area * channels + i / area] = data.images()[index * channels * area + i];
-                              image = overlay_masks(image, data.height(), data.width(), channels,
-                                                    {std::make_shared<SampleBuffer>(std::span(mask, area)),
-                                                     data.annotations().mask_values});
-                              for (int64_t i = 0; i < 3 * area; ++i) planes[i] = image[i % area * 3 + i / area];
-                            }});
+                            .image = draw_outlines});
 }
 
 }  // namespace agon

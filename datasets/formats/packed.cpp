@@ -88,6 +88,41 @@ std::shared_ptr<const Dataset> read_conditions(const SafetensorsFile& file, cons
                                                    .checksum = 0});  // The main dataset's checksum covers them.
 }
 
+/// Points contents.floats to the values of `images`: in place, or to a copy if the tensor is empty or misaligned.
+void set_packed_floats(const SafeTensor& images, DatasetContents& contents) {
+  const bool is_aligned = reinterpret_cast<uintptr_t>(images.data) % alignof(float) == 0;
+  if (images.bytes != 0 && is_aligned) {
+    contents.floats = reinterpret_cast<const float*>(images.data);
+    return;
+  }
+  const auto copy = std::make_shared<std::vector<float>>(images.values<float>());
+  contents.floats = copy->data();
+  contents.storage = copy;
+}
+
+/// Reads the modes and their standard deviation, if `file` holds samples of a mixture of Gaussians.
+void read_gaussian_mixture(const SafetensorsFile& file, DatasetContents& contents) {
+  const SafeTensor* centers = file.find("centers");
+  if (!centers) return;
+  const int64_t modes = centers->shape.empty() ? 0 : centers->shape[0];
+  contents.centers = file.at(centers->name, "F32", {modes, contents.channels}).values<float>();
+  const std::string spread = file.metadata("spread", "none");
+  contents.spread = parse_double(spread);
+  if (!std::isfinite(contents.spread) || contents.spread <= 0)
+    fail(ErrorCode::kData,
+         "expected the standard deviation of the Gaussians as \"spread\" in the metadata of {}, found {}", file.path(),
+         spread);
+}
+
+/// Returns the checksum of the tensor data in one of agon's own files, which is the dataset's checksum. Returns nullopt
+/// for other files, for which Dataset computes it.
+std::optional<uint64_t> stored_dataset_checksum(const SafetensorsFile& file) {
+  if (file.kind() != FileKind::kDataset) return std::nullopt;
+  const std::string hex = file.metadata("checksum");
+  if (hex.size() != 16 || hex.find_first_not_of("0123456789abcdef") != std::string::npos) return std::nullopt;
+  return static_cast<uint64_t>(std::stoull(hex, nullptr, 16));
+}
+
 /// Returns a function that decodes the images of `split`, which must outlive it, into a file.
 auto decoder_of(const RawSplit& split) {
   return [&split](const SafetensorsWriter::Sink& sink) {
@@ -205,34 +240,14 @@ Dataset read_packed(const SafetensorsFile& file, std::shared_ptr<const void> sto
   contents.conditions = read_conditions(file, contents);
   if (file.contains("labels")) contents.labels = read_labels(file);
   if (images.dtype == "F32") {
-    contents.floats = reinterpret_cast<const float*>(images.data);
-    // The floats are used in place, unless the tensor is empty or misaligned.
-    if (images.bytes == 0 || reinterpret_cast<uintptr_t>(images.data) % alignof(float) != 0) {
-      const auto values = std::make_shared<std::vector<float>>(images.values<float>());
-      contents.floats = values->data();
-      contents.storage = values;
-    }
+    set_packed_floats(images, contents);
     set_units(contents, SampleUnits::from_json(file.metadata("units"), contents.channels, contents.height,
                                                contents.width, file.path()));
-    // A mixture of Gaussians also stores its modes, and their standard deviation.
-    if (const SafeTensor* centers = file.find("centers")) {
-      contents.centers =
-          file.at(centers->name, "F32", {centers->shape.empty() ? 0 : centers->shape[0], images.shape[1]})
-              .values<float>();
-      const std::string spread = file.metadata("spread", "none");
-      contents.spread = parse_double(spread);
-      if (!std::isfinite(contents.spread) || contents.spread <= 0)
-        fail(ErrorCode::kData,
-             "expected the standard deviation of the Gaussians as \"spread\" in the metadata of {}, found {}",
-             file.path(), spread);
-    }
+    read_gaussian_mixture(file, contents);
   } else {
     contents.images = reinterpret_cast<const uint8_t*>(images.data);
   }
-  // In agon's own files, the checksum of the tensor data is the dataset's checksum. For others, Dataset computes it.
-  const std::string checksum_hex = file.kind() == FileKind::kDataset ? file.metadata("checksum") : "";
-  if (checksum_hex.size() == 16 && checksum_hex.find_first_not_of("0123456789abcdef") == std::string::npos)
-    contents.checksum = std::stoull(checksum_hex, nullptr, 16);
+  contents.checksum = stored_dataset_checksum(file);
   return Dataset(std::move(contents));
 }
 

@@ -105,41 +105,26 @@ void note_copies(const ReadOptions& options, Findings& findings) {
         {Finding::kPixels, fmt::format("{} random patches were cut from each larger image.", options.crops)});
 }
 
-/// Resizes or crops the images of a split as `options` say.
-RawSplit scaled(RawSplit split, ReadOptions options) {
+/// Returns `split` with each image once for each patch that `options` cut from it, and with its masks cropped. The
+/// images are not cropped yet, but will match, because a patch's position depends only on its index.
+RawSplit repeated_for_patches(RawSplit split, int64_t to_height, int64_t to_width, const ReadOptions& options) {
+  const int64_t height = split.height, width = split.width, area = height * width;
+  const int64_t crops = options.crops_of(height, width);
+  const std::shared_ptr<SampleBuffer> whole_masks = std::exchange(split.annotations.masks, nullptr);
+  split = repeated(std::move(split), crops);
+  if (!whole_masks) return split;
+  split.annotations.masks = std::make_shared<SampleBuffer>();
+  for (int64_t i = 0; i < split.count; ++i) {
+    const auto mask = whole_masks->begin() + i / crops * area;
+    split.annotations.masks->append(
+        random_crop({height, width, 1, {mask, mask + area}}, to_height, to_width, i, options.crop_step).pixels);
+  }
+  return split;
+}
+
+/// Makes `split` resize or crop each channel of an image to `to_height` x `to_width` when it is decoded.
+void resize_on_decoding(RawSplit& split, int64_t to_height, int64_t to_width, const ReadOptions& options) {
   const int64_t height = split.height, width = split.width, channels = split.channels;
-  const int64_t to_height = options.size, to_width = options.width > 0 ? options.width : options.size;
-  if (options.size == 0 || (height == to_height && width == to_width)) return split;
-  // Images and their conditions are resized separately, by the same factor.
-  if (const std::shared_ptr<const RawSplit> conditions = std::exchange(split.conditions, nullptr)) {
-    const ImageSize condition_size{conditions->height, conditions->width};
-    options.crop_step = crop_step_of({height, width}, condition_size, options, split.name);
-    split = scaled(std::move(split), options);
-    split.conditions = std::make_shared<RawSplit>(
-        scaled(*conditions, options_for_conditions(options, {height, width}, condition_size, {to_height, to_width})));
-    return split;
-  }
-  note_cropping(height, width, options, split.findings);
-  if (channels == 4 && split.pixel_info.is_color_or_gray(channels) && options.resize != Resize::kRandomCrop)
-    split.findings.push_back(
-        {Finding::kPixels,
-         "The four channels were resized separately; if the last is alpha, resize image files instead."});
-  if (cropped_fraction(height, width, {.size = options.size, .width = options.width}) > 0)
-    split.pixel_info.resize = options.resize.value_or(Resize::kCrop);
-  if (options.resize == Resize::kRandomCrop) {
-    // Each image is repeated once for each patch. A patch's position depends only on its index, so masks match images.
-    const int64_t crops = options.crops_of(height, width), area = height * width;
-    const auto masks = std::exchange(split.annotations.masks, nullptr);
-    split = repeated(std::move(split), crops);
-    if (masks) split.annotations.masks = std::make_shared<SampleBuffer>();
-    for (int64_t i = 0; masks && i < split.count; ++i) {
-      const auto mask = masks->begin() + i / crops * area;
-      split.annotations.masks->append(
-          random_crop({height, width, 1, {mask, mask + area}}, to_height, to_width, i, options.crop_step).pixels);
-    }
-  } else {
-    split.annotations = resize_masks(std::move(split.annotations), height, width, to_height, to_width, options.resize);
-  }
   split.image = [=, mode = options.resize, step = options.crop_step, original = std::move(split.image)](
                     int64_t index, uint8_t* pixels) {
     std::vector<uint8_t> planes(channels * height * width);
@@ -153,6 +138,41 @@ RawSplit scaled(RawSplit split, ReadOptions options) {
   };
   split.height = to_height;
   split.width = to_width;
+}
+
+/// Records in `split` what resizing it as `options` say will do to its images.
+void note_effects_of_resizing(RawSplit& split, const ReadOptions& options) {
+  note_cropping(split.height, split.width, options, split.findings);
+  const bool may_have_alpha = split.channels == 4 && split.pixel_info.is_color_or_gray(split.channels);
+  if (may_have_alpha && options.resize != Resize::kRandomCrop)
+    split.findings.push_back(
+        {Finding::kPixels,
+         "The four channels were resized separately; if the last is alpha, resize image files instead."});
+  const bool changes_aspect_ratio =
+      cropped_fraction(split.height, split.width, {.size = options.size, .width = options.width}) > 0;
+  if (changes_aspect_ratio) split.pixel_info.resize = options.resize.value_or(Resize::kCrop);
+}
+
+/// Resizes or crops the images of a split as `options` say.
+RawSplit scaled(RawSplit split, ReadOptions options) {
+  const int64_t height = split.height, width = split.width;
+  const int64_t to_height = options.size, to_width = options.width > 0 ? options.width : options.size;
+  if (options.size == 0 || (height == to_height && width == to_width)) return split;
+  // Images and their conditions are resized separately, by the same factor.
+  if (const std::shared_ptr<const RawSplit> conditions = std::exchange(split.conditions, nullptr)) {
+    const ImageSize condition_size{conditions->height, conditions->width};
+    options.crop_step = crop_step_of({height, width}, condition_size, options, split.name);
+    split = scaled(std::move(split), options);
+    split.conditions = std::make_shared<RawSplit>(
+        scaled(*conditions, options_for_conditions(options, {height, width}, condition_size, {to_height, to_width})));
+    return split;
+  }
+  note_effects_of_resizing(split, options);
+  if (options.resize == Resize::kRandomCrop)
+    split = repeated_for_patches(std::move(split), to_height, to_width, options);
+  else
+    split.annotations = resize_masks(std::move(split.annotations), height, width, to_height, to_width, options.resize);
+  resize_on_decoding(split, to_height, to_width, options);
   return split;
 }
 
@@ -174,6 +194,7 @@ RawSplit in_channels(RawSplit split, int64_t channels) {
 void warn_about_classes(RawSource& source) {
   RawSplit& train = source.train;
   add_findings(train.findings, class_warnings(train.class_names));
+  // A class that derives from masks may be missing by chance, and the user has not named it.
   const bool has_classes_from_masks =
       train.annotations.masks && !train.class_names.empty() && is_foreground_class(train.class_names.back());
   if (!source.test || train.labels.empty() || has_classes_from_masks) return;
@@ -189,8 +210,7 @@ void warn_about_classes(RawSource& source) {
               *unseen < std::ssize(train.class_names) ? train.class_names[*unseen] : std::to_string(*unseen))}});
 }
 
-/// Applies the options that drop or split off annotations, such as --masks none. Throws Error(kData) if `options` ask
-/// for masks, conditions or attributes that the source does not have.
+/// Applies the options that drop or split off annotations, such as --masks none.
 void select_annotations(RawSource& source, const ReadOptions& options) {
   if (options.masks == "last-channel") require_import("--masks last-channel").split_off_masks(source, options);
   for (RawSplit* split : source.splits()) {
@@ -205,6 +225,10 @@ void select_annotations(RawSource& source, const ReadOptions& options) {
     }
     if (!options.classes.empty()) annotations.soft_labels.clear();  // The classes are renumbered.
   }
+}
+
+/// Throws Error(kData) if `options` ask for masks, conditions or attributes that `source` does not have.
+void check_requested_annotations(const RawSource& source, const ReadOptions& options) {
   const Annotations& found = source.train.annotations;
   const bool has_mask_options = !options.masks.empty() || !options.mask_classes.empty() || options.mask_threshold;
   if (!found.masks && options.masks != "none" && has_mask_options)
@@ -409,10 +433,12 @@ RawSource read_raw(const Reader& reader, const std::filesystem::path& path, cons
   const ReadOptions whole = options_for_whole_images(options);
   RawSource source = readable([&] { return reader.read(path, whole); });
   note_layout_and_other_data(reader, path, options, source.train.findings);
+  // Hash the images as they are now, so that --size and similar options do not change which ones are held out.
   for (RawSplit* split : source.splits())
     if (!split->keys) split->keys = [original = *split] { return split_keys(original); };
 
   select_annotations(source, options);
+  check_requested_annotations(source, options);
   convert_channels_and_size(source, options);
   if (options.depth > 0 && source.train.pixel_info.depth == 0)
     fail(ErrorCode::kUsage, "--depth applies to image files without masks, not to {}; remove it", source.train.name);
@@ -433,7 +459,7 @@ RawSource read_raw(const Reader& reader, const std::filesystem::path& path, cons
   else
     ReadingReport::add(source.train.name, source.train.findings, source.skipped);
   note_left_out_files(source);
-  if (source.test) {
+  if (source.test) {  // All steps above record these only in the training split.
     source.test->findings = source.train.findings;
     source.test->pixel_info = source.train.pixel_info;
   }

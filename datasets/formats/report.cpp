@@ -19,6 +19,23 @@ std::string first_names(const std::vector<std::string>& names, size_t shown) {
   return format_list(first);
 }
 
+/// Returns one line that counts the skipped files, with a few names for each reason.
+std::string left_out_line(const std::map<std::string, std::vector<std::string>>& names_by_reason) {
+  std::vector<std::string> reasons;
+  for (const auto& [reason, names] : names_by_reason)
+    reasons.push_back(fmt::format("{} {} ({}): {}", names.size(), names.size() == 1 ? "file" : "files", reason,
+                                  first_names(names, 3)));
+  return fmt::format("Left out {}", fmt::join(reasons, "; "));
+}
+
+/// Shortens `notes` to `room` lines, the last of which then counts those that are not shown.
+void shorten_notes(std::vector<std::string>& notes, int64_t room) {
+  if (std::ssize(notes) <= room) return;
+  const int64_t hidden = std::ssize(notes) - room + 1;
+  notes.resize(room);
+  notes.back() = fmt::format("{} more notes; agon data info, with the same flags, shows all for a dataset", hidden);
+}
+
 }  // namespace
 
 ReadingReport::ReadingReport(const ReadOptions& options) : is_silent_(options.on_read) {
@@ -31,29 +48,22 @@ ReadingReport::~ReadingReport() {
   outermost_report = nullptr;
   // Even a silent report is logged while an exception propagates, because a warning may explain the error.
   if (is_silent_ && std::uncaught_exceptions() == 0) return;
-  std::vector<std::string> lines;  // always shown
-  std::vector<std::string> notes;  // on the layout; shown as far as they fit into kMaxLines
-  std::vector<std::string> reasons;
-  for (const auto& [reason, names] : skipped_)
-    reasons.push_back(fmt::format("{} {} ({}): {}", names.size(), names.size() == 1 ? "file" : "files", reason,
-                                  first_names(names, 3)));
-  if (!reasons.empty()) lines.push_back(fmt::format("Left out {}", fmt::join(reasons, "; ")));
-  for (const auto& [finding, sources] : entries_)
+  std::vector<std::string> always_shown;
+  std::vector<std::string> layout_notes;  // shown as far as they fit into kMaxLines
+  if (!skipped_.empty()) always_shown.push_back(left_out_line(skipped_));
+  for (const auto& [finding, sources] : entries_) {
     if (finding.kind == Finding::kLayoutName)
       log_info("{}: {}", first_names(sources, 1), finding.message());
     else if (finding.severity() == Severity::kWarning)
-      lines.push_back(fmt::format("warning: {}: {}", format_list(sources), finding.message()));
-    else if (finding.kind != Finding::kLayout)
-      lines.push_back(fmt::format("{}: {}", first_names(sources, 1), finding.message()));
+      always_shown.push_back(fmt::format("warning: {}: {}", format_list(sources), finding.message()));
+    else if (finding.kind == Finding::kLayout)
+      layout_notes.push_back(fmt::format("{}: {}", first_names(sources, 1), finding.message()));
     else
-      notes.push_back(fmt::format("{}: {}", first_names(sources, 1), finding.message()));
-  if (const int64_t room = std::max<int64_t>(1, kMaxLines - std::ssize(lines)); std::ssize(notes) > room) {
-    notes[room - 1] = fmt::format("{} more notes; agon data info, with the same flags, shows all for a dataset",
-                                  std::ssize(notes) - room + 1);
-    notes.resize(room);
+      always_shown.push_back(fmt::format("{}: {}", first_names(sources, 1), finding.message()));
   }
-  lines.insert(lines.end(), notes.begin(), notes.end());
-  for (const std::string& line : lines) log_warning("{}", line);
+  shorten_notes(layout_notes, std::max<int64_t>(1, kMaxLines - std::ssize(always_shown)));
+  for (const std::string& line : always_shown) log_warning("{}", line);
+  for (const std::string& line : layout_notes) log_warning("{}", line);
 }
 
 void ReadingReport::add(const std::string& source, const Findings& findings, const std::vector<SkippedFile>& skipped) {

@@ -55,6 +55,18 @@ const RegisterReader kArrayFiles(
      .read = read_array_source,
      .rank = 35});
 
+/// Splits `name` into lowercase words, at punctuation and at the capitals of camelCase.
+std::vector<std::string> lowercase_name_parts(const std::string& name) {
+  std::vector<std::string> words(1);
+  for (size_t i = 0; i < name.size(); ++i) {
+    const auto c = static_cast<unsigned char>(name[i]);
+    const bool is_camel_hump = i > 0 && std::isupper(c) && std::islower(static_cast<unsigned char>(name[i - 1]));
+    if (!std::isalnum(c) || is_camel_hump) words.emplace_back();
+    if (std::isalnum(c)) words.back() += static_cast<char>(std::tolower(c));
+  }
+  return words;
+}
+
 }  // namespace
 
 ArrayName::ArrayName(const std::string& name) {
@@ -97,15 +109,7 @@ ArrayName::ArrayName(const std::string& name) {
     role = kAttributeNames;
     return;
   }
-  // Split the name into lowercase words, at punctuation and at the capitals of camelCase.
-  std::vector<std::string> words(1);
-  for (size_t i = 0; i < name.size(); ++i) {
-    const auto c = static_cast<unsigned char>(name[i]);
-    const bool is_camel_hump = i > 0 && std::isupper(c) && std::islower(static_cast<unsigned char>(name[i - 1]));
-    if (!std::isalnum(c) || is_camel_hump) words.emplace_back();
-    if (std::isalnum(c)) words.back() += static_cast<char>(std::tolower(c));
-  }
-  for (const std::string& token : words) {
+  for (const std::string& token : lowercase_name_parts(name)) {
     if (kSplits.contains(token)) {
       split = kSplits.at(token);
     } else if (kRoles.contains(token)) {  // the last one counts, as in "data/labels"

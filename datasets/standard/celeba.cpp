@@ -80,34 +80,39 @@ std::string attribute_list(const fs::path& path) {
   return {};
 }
 
+/// Gives `images` two classes: without and with `attribute`, according to the list in the folder `path`.
+void label_by_celeba_attribute(const fs::path& path, const std::string& attribute, ImageFiles& images) {
+  const std::string list = attribute_list(path);
+  if (list.empty())
+    fail(ErrorCode::kData, "expected list_attr_celeba.txt in {} to label by \"{}\", found none", path.string(),
+         attribute);
+  const auto values = read_attribute(list, attribute);
+  for (auto* split : {&images.train, &images.test})
+    for (ImageFiles::Entry& entry : *split) {
+      const fs::path file = entry.name;
+      const auto value = values.find(file.stem());
+      if (value == values.end())
+        fail(ErrorCode::kData, "there is no line for {} in {}", file.filename().string(), list);
+      entry.label = value->second;
+    }
+  images.class_names = {"not " + attribute, attribute};
+}
+
 /// Reads CelebA's images. If options.labels names an attribute, such as "Smiling", that attribute gives two classes.
 RawSource read_celeba(const fs::path& path, const ReadOptions& options) {
   const fs::path folder = image_folder(path);
   if (!fs::is_directory(folder))
     fail(ErrorCode::kData, "expected a folder with CelebA's images, found none at {}", path.string());
+  // With a dot or a colon, as in labels.csv:dx, the option names a table instead.
   const bool names_attribute = options.labels != "none" && options.labels.find_first_of(".:") == std::string::npos;
   const std::string attribute = names_attribute ? options.labels : "";
   ReadOptions listing = options;
   if (!attribute.empty()) listing.labels = "none";
   ImageFiles images = list_image_files(folder, listing);
-  images.findings.front().text = fmt::format("Layout: {} (celeba)", kLayoutNames[Layout::kStandard]);
+  Finding& layout_name = images.findings.front();  // image_files_of() puts it first.
+  layout_name.text = fmt::format("Layout: {} (celeba)", kLayoutNames[Layout::kStandard]);
+  if (!attribute.empty()) label_by_celeba_attribute(path, attribute, images);
 
-  if (!attribute.empty()) {
-    const std::string list = attribute_list(path);
-    if (list.empty())
-      fail(ErrorCode::kData, "expected list_attr_celeba.txt in {} to label by \"{}\", found none", path.string(),
-           attribute);
-    const auto values = read_attribute(list, attribute);
-    for (auto* split : {&images.train, &images.test})
-      for (ImageFiles::Entry& entry : *split) {
-        const fs::path file = entry.name;
-        const auto value = values.find(file.stem());
-        if (value == values.end())
-          fail(ErrorCode::kData, "there is no line for {} in {}", file.filename().string(), list);
-        entry.label = value->second;
-      }
-    images.class_names = {"not " + attribute, attribute};
-  }
   ReadOptions sized = options;
   if (sized.size == 0) sized.size = kDefaultSize;
   return read_image_files(std::move(images), sized);

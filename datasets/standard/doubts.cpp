@@ -37,55 +37,75 @@ std::string kind_of(const std::string& file, const std::string& twin, int rule) 
 using Rows = std::vector<IndexRow>;
 using Scenes = std::unordered_map<std::string_view, std::vector<const IndexRow*>>;  // by key
 
+/// Lists files that may belong together: a[i] has the same key as b[i].
+struct CandidatePairs {
+  Paths a;
+  Paths b;
+};
+
+/// Returns true if two rows, whose keys are equal under `rule`, may be a pair that no earlier rule has found.
+bool is_new_candidate_pair(const IndexRow& one, const IndexRow& other, int rule) {
+  if (one.split != other.split) return false;
+  // In one folder, 1_1.png and 1_2.png are frames or patches.
+  if (rule == kFirstNumber && parent_of(one.file) == parent_of(other.file)) return false;
+  for (int earlier = 0; earlier < rule; ++earlier)
+    if (key_of(one.file, earlier) == key_of(other.file, earlier)) return false;
+  return true;
+}
+
 /// Finds candidates for pairs: files that have the same key but different naming patterns, such as a/*.png and b/*.jpg.
-/// Returns two parallel lists of files for each of the most frequent pairs of patterns. Returns nothing if there is at
-/// most one pair per 20 rows.
-std::vector<std::array<Paths, 2>> matching_files(const Rows& rows, const Scenes& scenes, int rule) {
-  constexpr size_t kMaxKinds = 12, kMaxPairs = 4;
-  std::map<std::pair<std::string, std::string>, std::array<Paths, 2>> pairs;  // by their kinds
-  size_t count = 0;
+/// Returns them for each of the most frequent pairs of patterns. Returns nothing if there is at most one pair per 20
+/// rows.
+std::vector<CandidatePairs> matching_files(const Rows& rows, const Scenes& scenes, int rule) {
+  constexpr size_t kMaxCompared = 12, kMaxResults = 4;
+  std::map<std::pair<std::string, std::string>, CandidatePairs> pairs_by_patterns;
+  size_t total_pairs = 0;
   for (const IndexRow& row : rows) {
     const std::span same_key = scenes.at(key_of(row.file, rule));
-    if (same_key.size() > kMaxKinds && same_key[0] != &row) continue;  // Avoid quadratic time.
-    for (const IndexRow* other : same_key.first(std::min(same_key.size(), kMaxKinds))) {
-      // In one folder, 1_1.png and 1_2.png are frames or patches.
-      bool is_candidate = other > &row && other->split == row.split &&
-                          (rule != kFirstNumber || parent_of(row.file) != parent_of(other->file));
-      // Skip the pairs that an earlier rule has already found.
-      for (int earlier = 0; earlier < rule && is_candidate; ++earlier)
-        is_candidate = key_of(row.file, earlier) != key_of(other->file, earlier);
-      if (!is_candidate) continue;
-      auto& [a, b] = pairs[{kind_of(row.file, other->file, rule), kind_of(other->file, row.file, rule)}];
-      a.push_back(row.file);
-      b.push_back(other->file);
-      ++count;
+    if (same_key.size() > kMaxCompared && same_key[0] != &row) continue;  // Avoid quadratic time.
+    for (const IndexRow* other : same_key.first(std::min(same_key.size(), kMaxCompared))) {
+      const bool is_later_row = other > &row;  // Each pair counts once.
+      if (!is_later_row || !is_new_candidate_pair(row, *other, rule)) continue;
+      CandidatePairs& pairs =
+          pairs_by_patterns[{kind_of(row.file, other->file, rule), kind_of(other->file, row.file, rule)}];
+      pairs.a.push_back(row.file);
+      pairs.b.push_back(other->file);
+      ++total_pairs;
     }
   }
-  std::vector<std::array<Paths, 2>> most_frequent_pairs;
-  for (auto& [kinds, files] : pairs)
-    if (!kinds.first.starts_with('*') || 20 * files[0].size() > rows.size())
-      most_frequent_pairs.push_back(std::move(files));
-  std::ranges::stable_sort(most_frequent_pairs, std::greater(), [](const auto& files) { return files[0].size(); });
-  most_frequent_pairs.resize(20 * count > rows.size() ? std::min(most_frequent_pairs.size(), kMaxPairs) : 0);
-  return most_frequent_pairs;
+  const auto are_many = [&](size_t count) { return 20 * count > rows.size(); };
+  if (!are_many(total_pairs)) return {};
+
+  std::vector<CandidatePairs> most_frequent;
+  for (auto& [patterns, pairs] : pairs_by_patterns) {
+    // Files that differ only after their keys, such as 1.png and "1 copy.png", count only if there are many.
+    const bool differ_only_in_ending = patterns.first.starts_with('*');
+    if (!differ_only_in_ending || are_many(pairs.a.size())) most_frequent.push_back(std::move(pairs));
+  }
+  std::ranges::stable_sort(most_frequent, std::greater(), [](const CandidatePairs& pairs) { return pairs.a.size(); });
+  most_frequent.resize(std::min(most_frequent.size(), kMaxResults));
+  return most_frequent;
+}
+
+/// Returns true if a sample of `files` has several masks, which may be blank, and no photo.
+bool sample_looks_like_masks(const FileTree& tree, const Paths& files) {
+  if (sample_looks(tree, files, 1).contains(Look::kPhoto)) return false;  // One file mostly settles it.
+  std::map<Look, Paths> looks = sample_looks(tree, files, 8);
+  return looks[Look::kMask].size() + looks[Look::kBlank].size() > 1 && looks[Look::kPhoto].empty();
 }
 
 /// Returns an error message if the pixels suggest that a[i] and b[i] are an image and its mask, or two versions of one
 /// image. Returns "" otherwise. `scene` lists the rows that have the same key as a[0].
 std::string doubt_pairs(const FileTree& tree, const Rows& rows, Paths a, Paths b,
                         const std::vector<const IndexRow*>& scene, int rule, bool may_be_masks) {
-  const auto are_masks = [&](const Paths& files) {
-    if (!may_be_masks || sample_looks(tree, files, 1).contains(Look::kPhoto)) return false;
-    std::map<Look, Paths> looks = sample_looks(tree, files, 8);
-    return looks[Look::kMask].size() + looks[Look::kBlank].size() > 1 && looks[Look::kPhoto].empty();
-  };
-  if (are_masks(a)) a.swap(b);
+  if (may_be_masks && sample_looks_like_masks(tree, a)) a.swap(b);  // From here on, any masks are in b.
   const bool in_one_folder = parent_of(a[0]) == parent_of(b[0]);
-  const bool are_too_few_to_tell = a.size() < 24 && 20 * a.size() > rows.size();
-  if (are_masks(b) && are_photos(tree, a) && (in_one_folder || are_too_few_to_tell || show_the_same(tree, a, b)))
+  const bool are_too_few_to_compare = a.size() < 24 && 20 * a.size() > rows.size();
+  const bool are_photos_and_masks = may_be_masks && sample_looks_like_masks(tree, b) && are_photos(tree, a);
+  if (are_photos_and_masks && (in_one_folder || are_too_few_to_compare || show_the_same(tree, a, b)))
     return fmt::format("files such as {} look like masks of {}, but would be read as images", b[0], a[0]);
 
-  // Augmented copies within a class, or of a part of another, are left to the search for near duplicates.
+  // Returns true if the pairs cover under 90% of the folder of `file`.
   const auto is_partly_paired = [&](const std::string& file) {
     const auto in_folder = [&](const IndexRow& row) { return parent_of(row.file) == parent_of(file); };
     const int64_t versions = std::ranges::count_if(scene, [&](const IndexRow* row) { return in_folder(*row); });
@@ -93,7 +113,9 @@ std::string doubt_pairs(const FileTree& tree, const Rows& rows, Paths a, Paths b
   };
   const bool has_classes = !scene.front()->label.empty();
   const bool are_only_some_paired = rule != kWholeStem && (is_partly_paired(a[0]) || is_partly_paired(b[0]));
-  if ((has_classes && (in_one_folder || are_only_some_paired)) || !show_the_same(tree, a, b)) return {};
+  // Augmented copies within a class, or of a part of another, are left to the search for near duplicates.
+  const bool may_be_augmented_copies = has_classes && (in_one_folder || are_only_some_paired);
+  if (may_be_augmented_copies || !show_the_same(tree, a, b)) return {};
   return fmt::format("files with matching names, such as {} and {}, show the same thing, so they may be pairs", a[0],
                      b[0]);
 }
@@ -117,7 +139,8 @@ std::string doubt_loose_masks(const FileTree& tree, const Rows& rows) {
   Paths files;
   for (const IndexRow& row : rows) files.push_back(row.file);
   const size_t count = std::min<size_t>(32, files.size());
-  std::map<Look, Paths> looks = sample_looks(tree, files, count < 8 ? 0 : count);
+  if (count < 8) return {};  // too few to tell
+  std::map<Look, Paths> looks = sample_looks(tree, files, count);
   const Paths& masks = looks[Look::kMask];
   const bool has_many_masks = masks.size() > 1 && 5 * (masks.size() + looks[Look::kBlank].size()) >= count;
   if (!has_many_masks || 4 * looks[Look::kPhoto].size() < count) return {};
@@ -152,40 +175,56 @@ bool is_numbered_folder(const std::string& name) {
   return !(numbered_word(name, kPatientWords) + numbered_word(name, kPartWords)).empty();
 }
 
-/// Returns an error message if the folders that would become classes seem to be patients, splits or parts of a
-/// download. Returns "" otherwise.
-std::string doubt_class_folders(const Index& index, const Rows& rows, const ReadOptions& options) {
-  std::map<std::string, Paths> classes, held_out;
-  for (const IndexRow& row : rows) (is_held_out(row.split) ? held_out : classes)[row.label].push_back(row.file);
-  const auto are_most = [&](const auto& test) {
-    return 2 * std::ranges::count_if(classes, test) > std::ssize(classes);
-  };
-  const auto is_chunk = [](const auto& folder) {  // FFHQ has 01000/01000.png.
-    const std::string_view stem = stem_of(folder.second[0]);
-    return folder.first.size() == 5 && is_digits(stem) && stem.starts_with(folder.first);
-  };
-  const bool has_few_volumes = rows.size() < 10 * classes.size() && has_format(index.tree, index.files(), "NIfTI");
-  if (are_most([](const auto& folder) { return is_numbered_folder(folder.first); }) || are_most(is_chunk) ||
-      has_few_volumes)
-    return fmt::format("folders such as {} would be classes, but seem to be patients or parts of a download",
-                       classes.begin()->first);
+using FilesByClass = std::map<std::string, Paths>;
 
-  if (classes.size() >= 20 && are_most([](const auto& folder) { return folder.second.size() == 1; }) &&
-      options.classes.empty())
-    return fmt::format("folders such as {} would be classes, but most hold a single image", classes.begin()->first);
+/// Returns true if most of the `classes` are named like patients or parts of a download, or if each holds only a few
+/// NIfTI volumes. `images` is the number of images in all splits.
+bool classes_seem_patients_or_parts(const FilesByClass& classes, size_t images, const Index& index) {
+  size_t numbered = 0;
+  size_t chunks = 0;
+  for (const auto& [name, files] : classes) {
+    numbered += is_numbered_folder(name);
+    const std::string_view stem = stem_of(files[0]);
+    chunks += name.size() == 5 && is_digits(stem) && stem.starts_with(name);  // FFHQ has 01000/01000.png.
+  }
+  const bool has_few_volumes = images < 10 * classes.size() && has_format(index.tree, index.files(), "NIfTI");
+  return 2 * numbered > classes.size() || 2 * chunks > classes.size() || has_few_volumes;
+}
 
+/// Returns the first of the `classes` whose name means something else, such as "test" or "masks".
+std::optional<std::string> first_misnamed_class(const FilesByClass& classes, bool has_held_out_split) {
   const bool has_training_folder =
       std::ranges::any_of(classes, [](const auto& folder) { return split_word(folder.first).starts_with("train"); });
   for (const auto& [name, files] : classes) {
     // Among several classes, "train" is a vehicle, and "test tube" is no split.
-    const bool is_vehicle = ascii_lower(name) == "train" && (classes.size() > 2 || !held_out.empty());
+    const bool is_vehicle = ascii_lower(name) == "train" && (classes.size() > 2 || has_held_out_split);
     const bool is_split = is_held_out(split_word(name)) &&
                           (has_training_folder || (classes.size() < 5 && !ascii_lower(name).starts_with("test")));
-    if (is_split || (classify_folder(name) != FolderName::kOther && !is_vehicle))
-      return fmt::format("the folder {} would be a class, but is not named like one", name);
+    if (is_split || (classify_folder(name) != FolderName::kOther && !is_vehicle)) return name;
   }
-  const auto is_trained = [&](const auto& folder) { return folder.first.empty() || classes.contains(folder.first); };
-  if (!held_out.empty() && std::ranges::none_of(held_out, is_trained))
+  return std::nullopt;
+}
+
+/// Returns an error message if the folders that would become classes seem to be patients, splits or parts of a
+/// download. Returns "" otherwise.
+std::string doubt_class_folders(const Index& index, const Rows& rows, const ReadOptions& options) {
+  FilesByClass classes, held_out;
+  for (const IndexRow& row : rows) (is_held_out(row.split) ? held_out : classes)[row.label].push_back(row.file);
+  if (classes_seem_patients_or_parts(classes, rows.size(), index))
+    return fmt::format("folders such as {} would be classes, but seem to be patients or parts of a download",
+                       classes.begin()->first);
+
+  const auto with_one_image = std::ranges::count_if(classes, [](const auto& one) { return one.second.size() == 1; });
+  if (classes.size() >= 20 && 2 * with_one_image > std::ssize(classes) && options.classes.empty())
+    return fmt::format("folders such as {} would be classes, but most hold a single image", classes.begin()->first);
+
+  if (const std::optional<std::string> name = first_misnamed_class(classes, !held_out.empty()))
+    return fmt::format("the folder {} would be a class, but is not named like one", *name);
+
+  const auto is_unlabeled_or_trained = [&](const auto& one) {
+    return one.first.empty() || classes.contains(one.first);
+  };
+  if (!held_out.empty() && std::ranges::none_of(held_out, is_unlabeled_or_trained))
     return fmt::format("folders such as {} would be classes, but the splits have none in common",
                        classes.begin()->first);
   return {};
@@ -232,7 +271,7 @@ std::string doubt_kinds_of_names(const Rows& rows) {
     });
     kinds[fmt::format("{}", fmt::join(words, "_"))].push_back(row.file);
     total += !words.empty() || !is_held_out(row.split);  // A test split may hide its classes.
-    if (5 * kinds.size() > rows.size()) return {};
+    if (5 * kinds.size() > rows.size()) return {};       // So many kinds are individual names, and no classes.
   }
   kinds.erase("");
   size_t in_frequent_kinds = 0, largest = 0;
@@ -277,11 +316,15 @@ void note_unread_names(Index& index, const ReadOptions& options) {
                               "{class} for that number, as in --images 'obj{class:d}_*', or pass --labels none",
                               "such as " + index.rows.front().file});
   if (index.has(&IndexRow::split)) return;
-  if (const std::string doubt = options.images.empty() ? "" : doubt_unread_splits(index.rows); !doubt.empty())
+
+  // Without a pattern, find_doubts() makes an error of unread splits.
+  const std::string unread_splits = options.images.empty() ? "" : doubt_unread_splits(index.rows);
+  if (!unread_splits.empty())
     index.findings.push_back(
-        {Finding::kLayout, "The pattern has no {split}, so the dataset's own splits are mixed", doubt});
-  if (!options.holds_out() || index.has(&IndexRow::group) || index.layouts.contains(Layout::kDicom)) return;
-  if (names_number_sets(index.rows, kPatientWords))
+        {Finding::kLayout, "The pattern has no {split}, so the dataset's own splits are mixed", unread_splits});
+
+  const bool knows_patients = index.has(&IndexRow::group) || index.layouts.contains(Layout::kDicom);
+  if (options.holds_out() && !knows_patients && names_number_sets(index.rows, kPatientWords))
     index.findings.push_back({Finding::kSplitsOverlap,
                               "the file names seem to number patients, whose images may be on both sides of the "
                               "held-out split; write {group} for that part of the names in --images",
@@ -293,16 +336,19 @@ void find_doubts(Index& index, const ReadOptions& options, bool compares_images)
     if (!doubt.empty()) index.doubts.push_back(doubt);
   };
   const std::vector<Lack> omissions = index.omissions();
-  Rows rows;
+  Rows rows;  // those that are not left out
   for (size_t i = 0; i < omissions.size(); ++i)
     if (omissions[i] == Lack::kNothing) rows.push_back(index.rows[i]);
   if (index.layouts.contains(Layout::kTable)) {  // A table is trusted, so file names and pixels are not examined.
     if (options.labels.empty() && !options.skip_bad) add(doubt_omissions(index, omissions, rows));
   } else if (compares_images && !index.has(&IndexRow::mask) && !index.layouts.contains(Layout::kDicom)) {
-    add(doubt_twins(index.tree, rows, /*may_be_masks=*/options.masks.empty()));
-    if (index.doubts.empty() && options.masks.empty() && index.class_names.size() <= 2)
-      add(doubt_loose_masks(index.tree, rows));
-    if (index.doubts.empty() && index.layouts.empty() && options.labels.empty()) add(doubt_kinds_of_names(rows));
+    // These three doubts tend to have one cause, so only the first is raised.
+    const bool may_be_masks = options.masks.empty();
+    const bool classes_may_be_images_and_masks = may_be_masks && index.class_names.size() <= 2;
+    const bool is_flat_and_unlabeled = index.layouts.empty() && options.labels.empty();
+    add(doubt_twins(index.tree, rows, may_be_masks));
+    if (index.doubts.empty() && classes_may_be_images_and_masks) add(doubt_loose_masks(index.tree, rows));
+    if (index.doubts.empty() && is_flat_and_unlabeled) add(doubt_kinds_of_names(rows));
   }
   if (index.layouts.contains(Layout::kClassFolders)) add(doubt_class_folders(index, rows, options));
   if (!index.has(&IndexRow::split)) add(doubt_unread_splits(rows));

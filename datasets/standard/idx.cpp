@@ -56,19 +56,19 @@ DeclaredSize idx_size(size_t dimensions, const std::string& path) {
 }
 
 /// Replaces the last occurrence of `from` in `name` with `to`. Returns "" if there is none.
-std::string sibling(const std::string& name, const std::string& from, const std::string& to) {
+std::string with_last_replaced(const std::string& name, const std::string& from, const std::string& to) {
   const size_t at = name.rfind(from);
   return at == std::string::npos ? "" : name.substr(0, at) + to + name.substr(at + from.size());
 }
 
 /// Returns the label file, gzipped or not, that belongs to an image file; empty if there is none.
 fs::path labels_of(const fs::path& images) {
-  std::string name = sibling(images.filename(), "images", "labels");
-  if (const auto renamed = sibling(name, "idx3", "idx1"); !renamed.empty()) name = renamed;
+  std::string name = with_last_replaced(images.filename(), "images", "labels");
+  if (const auto renamed = with_last_replaced(name, "idx3", "idx1"); !renamed.empty()) name = renamed;
   if (name.empty()) return {};
-  const bool packed = images.extension() == ".gz";
-  const std::string plain = packed ? fs::path(name).stem().string() : name;
-  const std::string qmnist = sibling(plain, "idx1-ubyte", "idx2-int");
+  const bool is_gzipped = images.extension() == ".gz";
+  const std::string plain = is_gzipped ? fs::path(name).stem().string() : name;
+  const std::string qmnist = with_last_replaced(plain, "idx1-ubyte", "idx2-int");
   for (const std::string& candidate : {plain, plain + ".gz", qmnist, qmnist + ".gz"})
     if (fs::is_regular_file(images.parent_path() / candidate)) return images.parent_path() / candidate;
   return {};
@@ -98,10 +98,10 @@ std::vector<fs::path> idx_image_files(const fs::path& folder, const std::string&
 }
 
 /// Returns a file's name without its split and punctuation, which identifies the dataset: "lettersimagesidx3ubyte".
-std::string set_of(const fs::path& file) {
+std::string idx_dataset_name(const fs::path& file) {
   std::string name = file.extension() == ".gz" ? file.stem() : file.filename();
   for (const char* split : {"train", "t10k", "test"})
-    if (const std::string set = sibling(name, split, ""); !set.empty()) {
+    if (const std::string set = with_last_replaced(name, split, ""); !set.empty()) {
       name = set;
       break;
     }
@@ -192,13 +192,15 @@ RawSource read_idx_file(const fs::path& path, const ReadOptions& options) {
   };
   RawSource source{.train = read(path)};
   const fs::path folder = fs::absolute(path).parent_path();
-  const auto is_other = [&](const fs::path& file) { return set_of(file) != set_of(path); };
-  if (path.filename().string().find("train") == std::string::npos ||
-      std::ranges::none_of(idx_image_files(folder, "images"), is_other))
-    return source;
+  const auto is_of_other_dataset = [&](const fs::path& file) {
+    return idx_dataset_name(file) != idx_dataset_name(path);
+  };
+  // Where there is only one dataset, the user passes the folder to get its test split.
+  const bool is_training_file = path.filename().string().find("train") != std::string::npos;
+  if (!is_training_file || std::ranges::none_of(idx_image_files(folder, "images"), is_of_other_dataset)) return source;
   for (const char* split : {"t10k", "test"})
     for (const fs::path& file : idx_image_files(folder, split))
-      if (!source.test && !is_other(file)) source.test = read(file);
+      if (!source.test && !is_of_other_dataset(file)) source.test = read(file);
   return source;
 }
 
@@ -218,7 +220,7 @@ RawSource read_idx(const fs::path& path, const ReadOptions& options) {
          path.string());
   for (const auto* files : {&train, &test})
     for (const fs::path& file : *files)
-      if (set_of(file) != set_of(train[0]) || file.parent_path() != train[0].parent_path())
+      if (idx_dataset_name(file) != idx_dataset_name(train[0]) || file.parent_path() != train[0].parent_path())
         fail(ErrorCode::kData,
              "found {} and {} in {}, which belong to different datasets; pass the training images or the folder of one",
              train[0].lexically_relative(path).string(), file.lexically_relative(path).string(), path.string());

@@ -121,6 +121,50 @@ void set_band(const std::vector<T>& gray, int64_t band, int64_t bands, std::vect
   for (size_t p = 0; p < gray.size(); ++p) stack[p * bands + band] = gray[p];
 }
 
+/// Merges each run of ImageHeader::stacked gray frames, such as the slices of a volume, into the channels of one frame.
+class SliceStacker {
+ public:
+  /// Keeps a reference to `header`.
+  explicit SliceStacker(const ImageHeader& header) : header_(header) {}
+
+  /// Adds the next slice. If it completes a run, replaces its contents by the merged frame, and returns true.
+  bool add(Frame& slice) {
+    // If the numbers of slices and channels differ, each channel takes the slice that is nearest to its center.
+    for (int64_t band = 0; band < header_.channels; ++band) {
+      const int64_t nearest_slice = (2 * band + 1) * header_.stacked / (2 * header_.channels);
+      if (nearest_slice != next_slice_) continue;
+      set_band(slice.values, band, header_.channels, merged_.values);
+      set_band(slice.pixels, band, header_.channels, merged_.pixels);
+    }
+    next_slice_ = (next_slice_ + 1) % header_.stacked;
+    if (next_slice_ != 0) return false;
+    slice.values = std::exchange(merged_.values, {});
+    slice.pixels = std::exchange(merged_.pixels, {});
+    return true;
+  }
+
+ private:
+  const ImageHeader& header_;
+  int64_t next_slice_ = 0;
+  Frame merged_;
+};
+
+/// Returns the image_key() of a decoded `frame` of a file with this `header`. May take the frame's pixels.
+uint64_t key_of_frame(const ImageHeader& header, Frame& frame) {
+  if (header.is_high_depth) {
+    const int64_t area = header.height * header.width;
+    std::vector<float> planes(frame.values.size());  // [C, H, W], transposed from [H, W, C]
+    for (int64_t i = 0; i < std::ssize(planes); ++i) planes[i] = frame.values[i % area * header.channels + i / area];
+    return image_key(planes, header.channels);
+  }
+  Image image{header.height, header.width, header.channels, std::move(frame.pixels)};
+  if (header.has_bands) return image_key(image.pixels, /*channels=*/1);  // Bands are hashed as they are stored.
+  if (has_alpha(header)) flatten_alpha(image);
+  std::vector<uint8_t> planes(image.pixels.size());
+  write_planes(image, image.channels, planes.data());
+  return image_key(planes, image.channels);
+}
+
 /// Inspects the image files of a dataset, chooses a common size, number of channels and window, and decodes the images
 /// on demand. The training and the test split share one ImageSet.
 ///
@@ -146,18 +190,20 @@ class ImageSet {
       drop_bad_files();
     else if (std::ranges::any_of(files_, &File::is_bad))
       fail_for_bad_files();
-    if (files_.empty() || files_.front().is_test)
+    if (!has_training_files())
       fail(ErrorCode::kData, "expected training images that can be decoded in {}, found none", listing_.name);
     note_unread_parts();
     group_by_patient();
     choose_channels();
     choose_size();
     RawSource source{.train = make_split(self, /*is_test=*/false), .skipped = std::move(listing_.skipped)};
-    if (files_.back().is_test) source.test = make_split(self, /*is_test=*/true);
+    if (has_test_files()) source.test = make_split(self, /*is_test=*/true);
     choose_window(source);
     note_windows();
     survey_values();
-    note_properties();
+    note_declared_properties();
+    note_field_of_view();
+    note_conversions();
     note_alpha_weighting();
     check_dropped_transparency();
     source.train.findings = findings_;
@@ -178,6 +224,9 @@ class ImageSet {
 
     bool is_bad() const { return !error.empty(); }
   };
+
+  bool has_training_files() const { return !files_.empty() && !files_.front().is_test; }
+  bool has_test_files() const { return !files_.empty() && files_.back().is_test; }
 
   /// Returns the number of samples that a file gives.
   int64_t samples_of(const File& file) const {
@@ -200,33 +249,24 @@ class ImageSet {
       if (!as_in_header) fail(ErrorCode::kData, "{} does not match its header, or changed while it was read", name);
     };
     const FileBytes contents = listing_.read(name);
-    const int64_t first = listing_.volume * header.frames;
+    const int64_t first_of_volume = listing_.volume * header.frames;
     const int64_t total_frames = listing_.volumes * header.frames;
-    int64_t index = 0;
-    int64_t slice = 0;
-    Frame stack;
+    const int64_t frame_size = reduced(header.height, reduction) * reduced(header.width, reduction) * header.channels;
+    int64_t frames_seen = 0;
+    SliceStacker stacker(header);
     decode_frames(contents.bytes, name, {.slice_axis = options_.slice_axis, .reduction = reduction}, [&](Frame& frame) {
       if (header.stacked > 1) {
         check(std::ssize(frame.values) + std::ssize(frame.pixels) == header.height * header.width);
-        for (int64_t band = 0; band < header.channels; ++band) {
-          const int64_t nearest_slice = (2 * band + 1) * header.stacked / (2 * header.channels);
-          if (nearest_slice != slice) continue;
-          set_band(frame.values, band, header.channels, stack.values);
-          set_band(frame.pixels, band, header.channels, stack.pixels);
-        }
-        slice = (slice + 1) % header.stacked;
-        if (slice != 0) return;
-        frame.values = std::exchange(stack.values, {});
-        frame.pixels = std::exchange(stack.pixels, {});
+        const bool is_complete = stacker.add(frame);
+        if (!is_complete) return;
       }
       const int64_t size = header.is_high_depth ? std::ssize(frame.values) : std::ssize(frame.pixels);
-      check(index < total_frames &&
-            size == reduced(header.height, reduction) * reduced(header.width, reduction) * header.channels);
-      const int64_t index_in_volume = index - first;
-      ++index;
+      check(frames_seen < total_frames && size == frame_size);
+      const int64_t index_in_volume = frames_seen - first_of_volume;
+      ++frames_seen;
       if (index_in_volume >= 0 && index_in_volume < header.frames) take(index_in_volume, frame);
     });
-    check(index == total_frames);
+    check(frames_seen == total_frames);
   }
 
   /// Calls `inspect` for each file, in parallel.
@@ -254,6 +294,7 @@ class ImageSet {
       if (is_lfs_pointer(contents.bytes))
         fail(ErrorCode::kData, "{} is a Git LFS pointer, and not the file itself; {}", file.entry->name, kLfsAdvice);
       file.header = read_image_header(contents.bytes, file.entry->name, {.slice_axis = options_.slice_axis});
+      // If the volumes of a 4D file are channels, only one of them is read here, so the header describes that one.
       file.header.frames /= listing_.volumes;
       if (listing_.volumes > 1) file.header.volumes = 1;
       stack_frames(file);
@@ -294,7 +335,7 @@ class ImageSet {
   void drop_burned_in_text() {
     for (const File& file : files_)
       if (has_burned_in_text(file)) listing_.skipped.push_back({file.entry->name, kBurnedInReason});
-    if (std::erase_if(files_, has_burned_in_text) > 0 && (files_.empty() || files_.front().is_test))
+    if (std::erase_if(files_, has_burned_in_text) > 0 && !has_training_files())
       fail(ErrorCode::kData, "no training image is left in {}: each {}", listing_.name, kBurnedInReason);
   }
 
@@ -318,19 +359,20 @@ class ImageSet {
 
   /// Adds findings that count the files which are only partly read, such as animations, or whose pixels need a warning.
   void note_unread_parts() {
-    std::map<std::string, int64_t> unread, counts;
+    constexpr double kMaxLogAspect = 0.05;  // Pixels count as square if their sides differ by up to about 5%.
+    std::map<std::string, int64_t> partly_read, doubtful;  // numbers of files, by message
     for (const File& file : files_) {
-      if (!file.header.note.empty()) ++unread[file.header.note];
-      if (file.header.volumes > 1) ++counts["the time points or contrasts of a 4D volume become separate images"];
-      for (const std::string& remark : file.header.remarks) ++counts[remark];
-      if (std::abs(std::log(file.header.pixel_aspect)) > 0.05)
-        ++counts["the pixels are not square, and are not resampled, so shapes are distorted"];
+      if (!file.header.note.empty()) ++partly_read[file.header.note];
+      if (file.header.volumes > 1) ++doubtful["the time points or contrasts of a 4D volume become separate images"];
+      for (const std::string& remark : file.header.remarks) ++doubtful[remark];
+      if (std::abs(std::log(file.header.pixel_aspect)) > kMaxLogAspect)
+        ++doubtful["the pixels are not square, and are not resampled, so shapes are distorted"];
     }
     const auto add = [&](Finding::Kind kind, const std::string& text, int64_t count) {
       findings_.push_back({kind, fmt::format("In {} {}, {}.", count, count == 1 ? "file" : "files", text)});
     };
-    for (const auto& [text, count] : unread) add(Finding::kPartlyRead, text, count);
-    for (const auto& [text, count] : counts) add(Finding::kDoubtfulPixels, text, count);
+    for (const auto& [text, count] : partly_read) add(Finding::kPartlyRead, text, count);
+    for (const auto& [text, count] : doubtful) add(Finding::kDoubtfulPixels, text, count);
     if (const auto count = std::ranges::count_if(files_, has_burned_in_text))
       add(Finding::kBurnedInText, "identifying text is declared to be burned into the pixels, and is not removed",
           count);
@@ -340,58 +382,50 @@ class ImageSet {
   /// comes first, then the PatientID in the header, then a guess from the path. If all headers have the same PatientID,
   /// it is a placeholder and is ignored.
   void group_by_patient() {
-    const auto patient_of = [&](const File& file) {
-      const bool is_given = file.entry->group_is_stated && listing_.groups_are_given;
-      return is_given && file.entry->group != 0 ? 0 : file.header.patient;
+    constexpr uint64_t kNoPatient = 0;
+    const auto usable_patient_id = [&](const File& file) {
+      const bool has_stated_group = listing_.groups_are_given && file.entry->group_is_stated && file.entry->group != 0;
+      return has_stated_group ? kNoPatient : file.header.patient;
     };
     std::set<uint64_t> patients;
-    for (const File& file : files_) patients.insert(patient_of(file));
-    patients.erase(0);
+    for (const File& file : files_) patients.insert(usable_patient_id(file));
+    patients.erase(kNoPatient);
+    const bool ids_are_real = patients.size() > 1;
+
     size_t files_with_patient_id = 0;
-    std::set<uint64_t> groups[2];  // training, test
+    std::set<uint64_t> train_groups, test_groups;
     for (File& file : files_) {
-      const bool by_header = patients.size() > 1 && patient_of(file) != 0;
-      file.key = by_header ? file.header.patient : file.entry->group;
-      file.group_is_stated = by_header || file.entry->group_is_stated;
-      groups[file.is_test].insert(file.key);
-      files_with_patient_id += by_header;
+      const bool uses_patient_id = ids_are_real && usable_patient_id(file) != kNoPatient;
+      file.key = uses_patient_id ? file.header.patient : file.entry->group;
+      file.group_is_stated = uses_patient_id || file.entry->group_is_stated;
+      (file.is_test ? test_groups : train_groups).insert(file.key);
+      files_with_patient_id += uses_patient_id;
     }
-    add_findings(findings_, shared_group_warnings(groups[0], groups[1]));
-    if (!files_.back().is_test && patients.size() < files_with_patient_id)
+    add_findings(findings_, shared_group_warnings(train_groups, test_groups));
+    const bool some_patient_has_several_files = patients.size() < files_with_patient_id;
+    if (!has_test_files() && some_patient_has_several_files)
       findings_.push_back({Finding::kLayout, "The images of a patient stay on one side of the held-out split."});
   }
 
-  /// Sets the key of each file without a group to a hash of its decoded pixels; the key decides whether the file is
-  /// held out. For files that can be decoded at a reduced size, hashes the compressed pixels to avoid a full decoding.
+  /// Returns a hash of the pixels of `file`.
+  uint64_t hash_pixels(const File& file) {
+    const ImageHeader& header = file.header;
+    if (is_reducible(header)) {  // Such a file may never be decoded in full, so hash its compressed pixels.
+      const FileBytes contents = listing_.read(file.entry->name);
+      const auto pixels = contents.bytes.subspan(std::min(header.reducible_from, contents.bytes.size()));
+      return checksum64(pixels.data(), pixels.size());
+    }
+    std::vector<uint64_t> keys;
+    decode_or_fail(file, [&](int64_t, Frame& frame) { keys.push_back(key_of_frame(header, frame)); });
+    // A single frame keeps its own key, so that an image is held out whether it comes from a file or from an array.
+    return keys.size() == 1 ? keys.front() : checksum64(keys.data(), keys.size() * sizeof(uint64_t));
+  }
+
+  /// Sets the key of each file without a group to a hash of its pixels; the key decides whether the file is held out.
   void hash_files() {
     std::call_once(hashed_, [&] {
       for_each_file("choosing the held-out images of", [&](File& file) {
-        if (file.key != 0) return;
-        const ImageHeader& header = file.header;
-        if (is_reducible(header)) {
-          const FileBytes contents = listing_.read(file.entry->name);
-          const auto pixels = contents.bytes.subspan(std::min(header.reducible_from, contents.bytes.size()));
-          file.key = checksum64(pixels.data(), pixels.size());
-          return;
-        }
-        std::vector<uint64_t> keys;
-        decode_or_fail(file, [&](int64_t, Frame& frame) {
-          const int64_t area = header.height * header.width;
-          if (header
-                  .is_high_depth) {  // More than 8 bits: hash the float values, transposed from [H, W, C] to [C, H, W].
-            std::vector<float> planes(frame.values.size());
-            for (int64_t i = 0; i < std::ssize(planes); ++i)
-              planes[i] = frame.values[i % area * header.channels + i / area];
-            return keys.push_back(image_key(planes, header.channels));
-          }
-          Image image{header.height, header.width, header.channels, std::move(frame.pixels)};
-          if (header.has_bands) return keys.push_back(image_key(image.pixels, 1));
-          if (has_alpha(header)) flatten_alpha(image);
-          std::vector<uint8_t> planes(image.pixels.size());
-          write_planes(image, image.channels, planes.data());
-          keys.push_back(image_key(planes, image.channels));
-        });
-        file.key = keys.size() == 1 ? keys.front() : checksum64(keys.data(), keys.size() * sizeof(uint64_t));
+        if (file.key == 0) file.key = hash_pixels(file);
       });
     });
   }
@@ -496,34 +530,48 @@ class ImageSet {
     return static_cast<double>(colored) / static_cast<double>(counted);
   }
 
-  /// Returns true if under 2% of the pixels in a sample of the files are colored, and under a tenth in each class.
-  bool looks_gray() {
-    // Spread the sample over the files by the golden ratio, and add the first two files of each class.
+  /// Returns the ascending indices of the files in which to look for color: 64 to 512 that are spread over the dataset
+  /// by the golden ratio, and the first two of each class.
+  std::vector<size_t> files_to_check_for_color() const {
     const size_t count = std::min(files_.size(), std::clamp<size_t>(files_.size() / 32, 64, 512));
+    const bool takes_all = count == files_.size();
     std::set<size_t> chosen;
     for (size_t i = 0; i < count; ++i)
       chosen.insert(static_cast<size_t>(std::fmod(i * std::numbers::phi, 1) * files_.size()));
-    std::map<int32_t, int> seen;
+    std::map<int32_t, int> seen_by_class;
     for (size_t i = 0; i < files_.size(); ++i)
-      if (++seen[files_[i].entry->label] <= 2 || count == files_.size()) chosen.insert(i);
-    const std::vector sample(chosen.begin(), chosen.end());
+      if (++seen_by_class[files_[i].entry->label] <= 2 || takes_all) chosen.insert(i);
+    return std::vector<size_t>(chosen.begin(), chosen.end());
+  }
+
+  /// Returns true if most images have a colored mark, and no hue has over 80% of the marks, so that the hue may carry
+  /// meaning. `hues` has that of each image (see colored_fraction()), or 0 if it has no mark.
+  static bool have_marks_of_several_hues(std::vector<int> hues) {
+    const size_t images = hues.size();
+    std::erase(hues, 0);
+    const auto is_dominant = [&](int hue) { return 5 * std::ranges::count(hues, hue) > 4 * std::ssize(hues); };
+    return 2 * hues.size() > images && std::ranges::none_of(hues, is_dominant);
+  }
+
+  /// Returns true if under 2% of the pixels in a sample of the files are colored, and under a tenth in each class.
+  bool looks_gray() {
+    constexpr double kMaxColored = 0.02, kMaxColoredInClass = 0.1;
     constexpr double kUnit = 1 << 20;  // Fractions are summed in fixed point, so the order of threads does not matter.
-    const auto limit = static_cast<int64_t>(0.02 * kUnit) * std::ssize(sample);
+    const std::vector<size_t> sample = files_to_check_for_color();
+    const auto limit = static_cast<int64_t>(kMaxColored * kUnit) * std::ssize(sample);
     std::vector<int64_t> colored(sample.size());
     std::vector<int> hues(sample.size());
     std::atomic<int64_t> total = 0;
     ParallelPass("looking for color in " + listing_.name, std::ssize(sample)).run(std::ssize(sample), [&](int64_t i) {
-      if (total >= limit) return;
+      if (total >= limit) return;  // The answer is known, so skip the decoding.
       colored[i] = std::llround(kUnit * colored_fraction(files_[sample[i]], hues[i]));
       total += colored[i];
     });
-    // Keep the color if most images have a colored mark and no hue has over 80% of them: the hue may carry meaning.
-    std::erase(hues, 0);
-    const auto is_dominant = [&](int hue) { return 5 * std::ranges::count(hues, hue) > 4 * std::ssize(hues); };
-    if (2 * hues.size() > sample.size() && std::ranges::none_of(hues, is_dominant)) return false;
-    std::map<int32_t, double> excess;  // by class
-    for (size_t i = 0; i < sample.size(); ++i) excess[files_[sample[i]].entry->label] += colored[i] / kUnit - 0.1;
-    return total < limit && std::ranges::all_of(excess, [](const auto& of_class) { return of_class.second < 0; });
+    if (total >= limit || have_marks_of_several_hues(std::move(hues))) return false;
+    std::map<int32_t, double> excess_by_class;
+    for (size_t i = 0; i < sample.size(); ++i)
+      excess_by_class[files_[sample[i]].entry->label] += colored[i] / kUnit - kMaxColoredInClass;
+    return std::ranges::all_of(excess_by_class, [](const auto& of_class) { return of_class.second < 0; });
   }
 
   /// Sets the number of channels: --channels if given, else 3 if the files are really in color, and else 1.
@@ -548,39 +596,46 @@ class ImageSet {
                        color_files, files_.size())});
   }
 
+  /// Sets the height and width to --size, and notes how much the file that fits worst loses by cropping.
+  void use_requested_size() {
+    height_ = options_.size;
+    width_ = options_.width > 0 ? options_.width : options_.size;
+    const auto loss = [&](const File& file) {
+      return cropped_fraction(file.header.height, file.header.width, options_);
+    };
+    const ImageHeader& worst = std::ranges::max_element(files_, {}, loss)->header;
+    note_cropping(worst.height, worst.width, options_, findings_);
+  }
+
+  /// Returns the median, over the files, of the smaller of height and width.
+  int64_t median_shorter_side() const {
+    std::vector<int64_t> sides;
+    for (const File& file : files_) sides.push_back(std::min(file.header.height, file.header.width));
+    std::ranges::sort(sides);
+    return sides[sides.size() / 2];
+  }
+
   /// Sets the height and width of the dataset's images: --size if given, else the size that all files share. Files of
   /// mixed sizes get a default size, or that of the majority if it is small.
   void choose_size() {
-    height_ = options_.size;
-    width_ = options_.width > 0 ? options_.width : options_.size;
-    if (options_.size > 0) {
-      const auto loss = [&](const File& file) {
-        return cropped_fraction(file.header.height, file.header.width, options_);
-      };
-      const ImageHeader& worst = std::ranges::max_element(files_, {}, loss)->header;
-      return note_cropping(worst.height, worst.width, options_, findings_);
-    }
-
-    std::map<std::pair<int64_t, int64_t>, size_t> sizes;
-    std::vector<int64_t> sides;
-    for (const File& file : files_) {
-      ++sizes[{file.header.height, file.header.width}];
-      sides.push_back(std::min(file.header.height, file.header.width));
-    }
-    const auto common = std::ranges::max_element(sizes, {}, [](const auto& size) { return size.second; });
-    std::tie(height_, width_) = common->first;
+    if (options_.size > 0) return use_requested_size();
+    std::map<std::pair<int64_t, int64_t>, size_t> sizes;  // numbers of files, by height and width
+    for (const File& file : files_) ++sizes[{file.header.height, file.header.width}];
+    const auto most_common = std::ranges::max_element(sizes, {}, [](const auto& size) { return size.second; });
+    std::tie(height_, width_) = most_common->first;
     if (sizes.size() == 1) return;
-    const size_t count = files_.size();
-    const size_t with_common_size = common->second;
+
+    const bool majority_is_small =
+        2 * most_common->second > files_.size() && std::max(height_, width_) <= kMaxCommonSide;
     if (options_.default_height > 0) {
       height_ = options_.default_height;
       width_ = options_.default_width;
-    } else if (!options_.data_dependent) {  // the same at all sites
+    } else if (!options_.data_dependent) {  // All sites must arrive at the same size.
       height_ = width_ = kDefaultSide;
-    } else if (2 * with_common_size <= count || std::max(height_, width_) > kMaxCommonSide) {
-      std::ranges::sort(sides);
-      height_ = width_ = std::min(kDefaultSide, sides[count / 2]);
-      if (sides[count / 2] > kDefaultSide) median_side_ = sides[count / 2];
+    } else if (!majority_is_small) {
+      const int64_t median = median_shorter_side();
+      height_ = width_ = std::min(kDefaultSide, median);
+      if (median > kDefaultSide) median_side_ = median;
     }
     const char* method = "center-cropped and resized";
     if (options_.resize == Resize::kPad) method = "resized and padded";
@@ -800,12 +855,14 @@ class ImageSet {
     if (window_ == Window()) return;
     int64_t pixels = 0;
     for (const File& file : files_) pixels += file.header.frames * file.header.height * file.header.width;
+    // Examine every step-th file. An odd step is at least 1, and reaches both of two kinds of files that alternate.
     const int64_t step = std::min(pixels / kMaxPixels, std::ssize(files_) / kMinFiles) | 1;
     std::mutex guard;
     Window total_range{INFINITY, -INFINITY};
     int64_t examined = 0, misfits = 0, inverted = 0;
     for_each_file("examining the values in", [&](File& file) {
-      if (!file.header.is_high_depth || (&file - files_.data()) % step != 0) return;
+      const int64_t file_index = &file - files_.data();
+      if (!file.header.is_high_depth || file_index % step != 0) return;
       const FileValues values = examine_file_values(file);
       if (values.count == 0) return;
       const bool is_mostly_above = 4 * values.above > 3 * values.count;
@@ -831,7 +888,7 @@ class ImageSet {
   }
 
   /// Records what the headers declare about the images, and findings where the files disagree.
-  void note_properties() {
+  void note_declared_properties() {
     for (const auto& [name, member] : {std::pair{"intent", &PixelInfo::intent},
                                        {"modality", &PixelInfo::modality},
                                        {"orientation", &PixelInfo::orientation},
@@ -845,10 +902,15 @@ class ImageSet {
             {Finding::kDoubtfulPixels, fmt::format("The files differ in {}, but are read as one kind of image: {}.",
                                                    name, most_frequent(values))});
     }
+  }
+
+  /// Records the median physical width of the images, and warns if the widths differ by more than a factor of 2.
+  void note_field_of_view() {
     std::vector<double> widths_mm;
     for (const File& file : files_) {
       const double width_mm = file.header.pixel_width * static_cast<double>(file.header.width);
-      if (width_mm > 0 && width_mm < 1e30) widths_mm.push_back(width_mm);
+      const bool is_known = width_mm > 0 && width_mm < 1e30;  // A damaged header may give any number.
+      if (is_known) widths_mm.push_back(width_mm);
     }
     if (!widths_mm.empty()) {
       std::ranges::sort(widths_mm);
@@ -859,6 +921,10 @@ class ImageSet {
                                                    "{:.3g} mm wide; they are not brought to one scale.",
                                                    widths_mm.front(), widths_mm.back())});
     }
+  }
+
+  /// Records how reading changes the images: the axis of slicing, the expansion of gray, and the change of shape.
+  void note_conversions() {
     info_.slice_axis = options_.slice_axis;
     const auto is_gray = [](const File& file) { return file.header.channels < 3 && !file.header.has_bands; };
     info_.was_gray = channels_ > 1 && std::ranges::all_of(files_, is_gray);
@@ -937,7 +1003,9 @@ class ImageSet {
           darkness += alpha * (1 - *std::min_element(pixel, pixel + step - 1) / 255.);
         }
       });
-      lost += clearness > 0.05 * opacity && darkness < 0.1 * opacity;
+      const bool has_transparent_background = clearness > 0.05 * opacity;
+      const bool is_nearly_white = darkness < 0.1 * opacity;
+      lost += has_transparent_background && is_nearly_white;
     }
     if (4 * lost < count) return;
     throw DoubtError(fmt::format("many images in {} are white on a transparent background, so only their alpha channel "
@@ -988,48 +1056,74 @@ class ImageSet {
     }
   }
 
-  /// Decodes a file into `images` [samples, channels, height, width].
-  void convert(const File& file, uint8_t* images) {
+  /// Returns the factor, 1, 2, 4 or 8, by which `file` can shrink during decoding because it is resized anyway, as with
+  /// Pillow's Image.draft(). That applies only to the default resizing, a central square without a window.
+  int reduction_for(const File& file) const {
     const ImageHeader& header = file.header;
-    // Decode at 1/2, 1/4 or 1/8 of the size if the image shrinks anyway, like Pillow's Image.draft(). With --resize,
-    // always decode the full size.
+    if (!is_reducible(header) || file.window || options_.resize || height_ != width_) return 1;
     int reduction = 1;
-    if (is_reducible(header) && !file.window && !options_.resize && height_ == width_)
-      while (reduction < 8 && 2 * reduction * height_ <= std::min(header.height, header.width)) reduction *= 2;
-    const auto write_reduced = [&](int64_t, Frame& frame) {
+    while (reduction < 8 && 2 * reduction * height_ <= std::min(header.height, header.width)) reduction *= 2;
+    return reduction;
+  }
+
+  /// Decodes `file` at 1 / `reduction` of its size, and resizes its central square to `planes` [channels, height,
+  /// width].
+  void convert_reduced(const File& file, int reduction, uint8_t* planes) {
+    const ImageHeader& header = file.header;
+    const auto write_square = [&](int64_t, Frame& frame) {
       const Image image{reduced(header.height, reduction), reduced(header.width, reduction), header.channels,
                         std::move(frame.pixels)};
-      write_planes(resize_box(image, central_square(header, reduction), height_, width_), channels_, images);
+      write_planes(resize_box(image, central_square(header, reduction), height_, width_), channels_, planes);
     };
-    if (reduction > 1) return decode_or_fail(file, write_reduced, reduction);
-    const int64_t crops = options_.crops_of(header.height, header.width);
+    decode_or_fail(file, write_square, reduction);
+  }
+
+  /// Returns a decoded `frame` of `file` in 8 bits, without alpha unless the dataset has it. May take its pixels.
+  Image to_8_bit_image(const File& file, Frame& frame) {
+    const ImageHeader& header = file.header;
+    // --window each applies to 8-bit files too, and apply_window() reads Frame::values.
+    if (file.window && !header.is_high_depth) frame.values.assign(frame.pixels.begin(), frame.pixels.end());
+    const bool needs_window = header.is_high_depth || file.window;
+    Image image{header.height, header.width, header.channels,
+                needs_window ? apply_window(file, frame) : std::move(frame.pixels)};
+    if (has_alpha(header) && channels_ != 4) flatten_alpha(image);
+    return image;
+  }
+
+  /// Decodes a file into `images` [samples, channels, height, width].
+  void convert(const File& file, uint8_t* images) {
+    const int reduction = reduction_for(file);
+    if (reduction > 1) return convert_reduced(file, reduction, images);
+    const int64_t crops = options_.crops_of(file.header.height, file.header.width);
     decode_or_fail(file, [&](int64_t index, Frame& frame) {
-      if (file.window && !header.is_high_depth) frame.values.assign(frame.pixels.begin(), frame.pixels.end());
-      Image image{header.height, header.width, header.channels,
-                  header.is_high_depth || file.window ? apply_window(file, frame) : std::move(frame.pixels)};
-      if (has_alpha(header) && channels_ != 4) flatten_alpha(image);
+      const Image image = to_8_bit_image(file, frame);
       for (int64_t i = index * crops; i < (index + 1) * crops; ++i)
-        write_sample(image, header.has_bands, file.first + i, images + i * channels_ * height_ * width_);
+        write_sample(image, file.header.has_bands, file.first + i, images + i * channels_ * height_ * width_);
     });
   }
 
-  /// Writes sample number `frame` of `file` to `pixels`. A file with several samples is decoded once, and stays in an
-  /// LRU cache until all of its samples have been read. Thread-safe.
-  void read_image(const File& file, int64_t frame, uint8_t* pixels) {
-    if (samples_of(file) == 1) return convert(file, pixels);
+  /// Returns the entry of `file` in the LRU cache, which may not be decoded yet, and counts one read of it. The entry
+  /// leaves the cache once all of its samples have been read. Thread-safe.
+  std::shared_ptr<Volume> use_cached_volume(const File& file) {
     const auto is_this = [&](const auto& cached) { return cached.first == &file; };
-    std::unique_lock cache_lock(cache_guard_);
+    const std::lock_guard lock(cache_guard_);
     if (const auto cached = std::ranges::find_if(cache_, is_this); cached != cache_.end())
       cache_.splice(cache_.begin(), cache_, cached);
     else
       cache_.emplace_front(&file, std::make_shared<Volume>());
-    const std::shared_ptr<Volume> volume = cache_.front().second;
-    const int64_t expected_reads = samples_of(file) * (options_.flip ? 2 : 1);
+    std::shared_ptr<Volume> volume = cache_.front().second;
+    const int64_t expected_reads = samples_of(file) * (options_.flip ? 2 : 1);  // --flip reads each sample twice.
     ++volume->reads;
     if (volume->reads == expected_reads) cache_.pop_front();
     if (cache_.size() > max_cached_) cache_.pop_back();
-    cache_lock.unlock();
+    return volume;
+  }
 
+  /// Writes sample number `sample` of `file` to `pixels`. A file with several samples is decoded once, and cached.
+  /// Thread-safe.
+  void read_image(const File& file, int64_t sample, uint8_t* pixels) {
+    if (samples_of(file) == 1) return convert(file, pixels);
+    const std::shared_ptr<Volume> volume = use_cached_volume(file);
     const int64_t bytes = channels_ * height_ * width_;
     const std::lock_guard lock(volume->decoding);
     if (volume->images.empty()) {
@@ -1037,7 +1131,7 @@ class ImageSet {
       convert(file, images.data());
       volume->images = std::move(images);
     }
-    std::copy_n(volume->images.data() + frame * bytes, bytes, pixels);
+    std::copy_n(volume->images.data() + sample * bytes, bytes, pixels);
   }
 
   ImageFiles listing_;
@@ -1065,7 +1159,8 @@ std::string errors_by_cause(const std::vector<SkippedFile>& errors) {
     std::string cause = error.reason;
     if (const size_t name = cause.find(error.name); name != cause.npos) cause.erase(name, error.name.size());
     std::erase_if(cause, [](unsigned char c) { return std::isdigit(c); });
-    by_cause[errors.size() <= kShown ? error.name : cause].push_back(&error);
+    const bool each_gets_a_line = errors.size() <= kShown;
+    by_cause[each_gets_a_line ? error.name : cause].push_back(&error);
   }
   std::vector<std::vector<const SkippedFile*>> causes;
   for (auto& [cause, files] : by_cause) causes.push_back(std::move(files));
@@ -1090,7 +1185,8 @@ Annotations annotations_of(const ImageFiles& files, std::span<const ImageFiles::
     has_groups |= entry.group != 0 || frames[i] > 1;
     has_attributes &= !entry.attributes.empty();
     if (entry.site >= 0) annotations.sites.insert(annotations.sites.end(), frames[i], entry.site);
-    keys.insert(keys.end(), frames[i], entry.group != 0 ? entry.group : 1 + i);
+    const uint64_t own_group = 1 + i;  // The key 0 would put each frame of the entry into a group of its own.
+    keys.insert(keys.end(), frames[i], entry.group != 0 ? entry.group : own_group);
     for (int64_t frame = 0; frame < frames[i]; ++frame)
       annotations.attributes.insert(annotations.attributes.end(), entry.attributes.begin(), entry.attributes.end());
   }

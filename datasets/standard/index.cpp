@@ -121,13 +121,14 @@ class IndexPaths {
     if (!path_in_tree(cell, tree_)) fail_for_file(table_, row, cell, tree_);
     std::string path = find_path(cell);
     const bool may_be_key = is_image && !has_paths_ && !cell.empty();
-    if (const FileFinder::Found found = may_be_key ? finder().files(cell) : FileFinder::Found(); !found.empty()) {
+    if (may_be_key) {
+      const FileFinder::Found found = finder().files(cell);
       if (found.size() > 1)
         fail(ErrorCode::kData, "{} in {} may be {} or {}; write its whole path", cell, table_.place(row),
              paths_[found[0]], paths_[found[1]]);
-      path = paths_[found[0]];
+      if (!found.empty()) path = paths_[found[0]];
     }
-    if (!path.empty() && tree_.files.empty() && !follows_links_ && leaves_folder(tree_.prefix + path, tree_.prefix))
+    if (!path.empty() && must_check_links() && leaves_folder(tree_.prefix + path, tree_.prefix))
       fail(ErrorCode::kData, "{} in {} leaves the dataset's folder by a link; if that is meant, pass --follow-links",
            cell, table_.place(row));
     return path;
@@ -138,25 +139,34 @@ class IndexPaths {
   std::string identity(const std::string& path) const {
     std::error_code error;  // is set for a member of an archive
     const fs::path file = tree_.prefix + path;
-    const fs::path real = tree_.files.empty() && !follows_links_
-                              ? fs::canonical(file, error)
-                              : fs::canonical(file.parent_path() / ".", error) / file.filename();
+    const fs::path real = must_check_links() ? fs::canonical(file, error)
+                                             : fs::canonical(file.parent_path() / ".", error) / file.filename();
     return error || path.empty() ? path : real.string();
   }
 
  private:
+  /// Returns true for a folder whose files were not listed; see unlisted_folder().
+  bool is_unlisted() const { return tree_.files.empty(); }
+  bool must_check_links() const { return is_unlisted() && !follows_links_; }
+
+  /// Returns the file whose path is in `cell`; empty if there is none.
   std::string find_path(const std::string& cell) {
     const std::string path = path_in_tree(cell, tree_).value_or("");
-    if (std::error_code ignored; tree_.files.empty()) {
+    if (is_unlisted()) {
+      std::error_code ignored;
       if (fs::is_regular_file(tree_.prefix + path, ignored)) return path;
-      if (std::ranges::all_of(path, [](unsigned char c) { return c < 0x80; })) return {};
+      // Only a path beyond ASCII may be spelled differently on disk, and so is worth listing the folder.
+      const bool is_ascii = std::ranges::all_of(path, [](unsigned char c) { return c < 0x80; });
+      if (is_ascii) return {};
     }
     const FileFinder::Found found = finder().at(path);
     return found.size() == 1 ? paths_[found[0]] : "";
   }
+
+  /// Returns the FileFinder of the tree, which is built at the first call.
   const FileFinder& finder() {
     if (finder_) return *finder_;
-    for (const auto& file : tree_.files.empty() ? open_file_tree(tree_.prefix + ".").files : tree_.files)
+    for (const auto& file : is_unlisted() ? open_file_tree(tree_.prefix + ".").files : tree_.files)
       paths_.push_back(file.path);
     return finder_.emplace(paths_, fs::path(table_.name).filename());
   }
@@ -238,6 +248,42 @@ std::vector<std::string> attribute_names_of(const Index& index) {
   return {names.begin(), names.end()};
 }
 
+/// Returns the same text for all spellings of a split, such as "val" and "validation": its first two letters.
+std::string split_initials(const std::string& split) { return split.substr(0, 2); }
+
+/// Returns the key under which FileFinder lists a file that is named by a number, whatever its leading zeros. The line
+/// break keeps such keys apart from paths.
+std::string unpadded_number_key(const std::string& number) { return "\n" + name_key(number); }
+
+/// Returns the folder in which the cells of `table` may name files by the end of their `paths`: the folder that is
+/// named like the table, or else the table's own folder, or else "" for the whole tree, whichever first has files.
+std::string search_scope_of(const std::string& table, const std::vector<std::string>& paths) {
+  const std::string named_like_table = table.substr(0, table.rfind('.')) + "/";
+  const std::string own_folder = table.substr(0, table.rfind('/') + 1);
+  for (const std::string& folder : {named_like_table, own_folder})
+    if (std::ranges::any_of(paths, [&](const std::string& path) { return path.starts_with(folder); })) return folder;
+  return "";
+}
+
+/// Returns the column whose name ends in "label" or "labels", such as "Finding Labels", if there is exactly one.
+std::optional<size_t> only_column_ending_in_label(const Table& table) {
+  std::vector<size_t> found;
+  for (size_t column = 0; column < table.columns.size(); ++column) {
+    const std::string key = name_key(table.columns[column]);
+    if (key.ends_with(" label") || key.ends_with(" labels")) found.push_back(column);
+  }
+  if (found.size() != 1) return std::nullopt;
+  return found[0];
+}
+
+/// Returns true if `table` seems to list just files and labels: it has two columns, and either no header or "label" in
+/// its file name.
+bool is_plain_label_list(const Table& table) {
+  if (table.columns.size() != 2) return false;
+  const bool has_no_header = table.columns[0] == "1";  // Such a table gets numbers as column names.
+  return has_no_header || ascii_lower(fs::path(table.name).filename().string()).find("label") != std::string::npos;
+}
+
 }  // namespace
 
 const char* lack_text(Lack lack) {
@@ -285,12 +331,12 @@ std::vector<Lack> Index::omissions() const {
       if (is_required) lacks[i] = lack;
     }
   };
-  require(Lack::kSplit, false, [](const IndexRow& row) { return !row.split.empty(); });
-  require(Lack::kMask, true, [](const IndexRow& row) { return !row.mask.empty(); });
-  require(Lack::kCondition, true, [](const IndexRow& row) { return !row.condition.empty(); });
-  require(Lack::kLabel, false, [](const IndexRow& row) { return !row.label.empty(); });
-  require(Lack::kAttribute, false, [](const IndexRow& row) { return row.attributes.has_value(); });
-  require(Lack::kSite, false, [](const IndexRow& row) { return !row.site.empty(); });
+  require(Lack::kSplit, /*is_essential=*/false, [](const IndexRow& row) { return !row.split.empty(); });
+  require(Lack::kMask, /*is_essential=*/true, [](const IndexRow& row) { return !row.mask.empty(); });
+  require(Lack::kCondition, /*is_essential=*/true, [](const IndexRow& row) { return !row.condition.empty(); });
+  require(Lack::kLabel, /*is_essential=*/false, [](const IndexRow& row) { return !row.label.empty(); });
+  require(Lack::kAttribute, /*is_essential=*/false, [](const IndexRow& row) { return row.attributes.has_value(); });
+  require(Lack::kSite, /*is_essential=*/false, [](const IndexRow& row) { return !row.site.empty(); });
   return lacks;
 }
 
@@ -309,26 +355,28 @@ std::string Index::layout_name() const {
 
 FileFinder::FileFinder(const std::vector<std::string>& paths, const std::string& table)
     : folder_("/" + spelled_path(table.substr(0, table.rfind('/') + 1))) {
-  // The scope is the first of these that has files: the folder named like the table, the table's folder, the whole
-  // tree.
-  std::string scope = table.substr(0, table.rfind('.')) + "/";
-  const auto is_below = [&](const std::string& path) { return path.starts_with(scope); };
-  if (std::ranges::none_of(paths, is_below)) scope = table.substr(0, table.rfind('/') + 1);
-  if (std::ranges::none_of(paths, is_below)) scope.clear();
+  const std::string table_folder = table.substr(0, table.rfind('/') + 1);
+  const std::string scope = search_scope_of(table, paths);
   for (int32_t i = 0; i < std::ssize(paths); ++i) {
-    if (!scope.empty() && !paths[i].starts_with(std::string_view(table).substr(0, table.rfind('/') + 1))) continue;
-    const auto add = [i](Found& found) {
+    if (!scope.empty() && !paths[i].starts_with(table_folder)) continue;
+    const auto add_to = [i](Found& found) {
       if (found.empty() || found.back() != i) found.push_back(i);
     };
+    const auto register_as = [&](const std::string& name) {
+      const std::string stem(without_image_suffix(name));
+      add_to(files_[name]);
+      add_to(files_[stem]);
+      if (is_numeric_class(stem)) add_to(files_[unpadded_number_key(stem)]);
+    };
     const std::string path = "/" + spelled_path(paths[i]);
-    // Register "/a/b/7.png" under its whole path and, inside the scope, also as "a/b/7.png", "b/7.png" and "7.png".
-    for (size_t at = 0, slash = 0; slash != path.npos && (at == 0 || is_below(paths[i])); at = slash + 1) {
-      const std::string stem(without_image_suffix(path.substr(at)));
-      add(files_[path.substr(at)]);
-      add(files_[stem]);
-      slash = path.find('/', at);
-      if (slash != path.npos && at > 0) add(folders_[name_key(path.substr(at, slash - at))]);
-      if (is_numeric_class(stem)) add(files_["\n" + name_key(stem)]);
+    register_as(path);
+    if (!paths[i].starts_with(scope)) continue;
+    // Inside the scope, "/a/b/7.png" is also found as "a/b/7.png", "b/7.png" and "7.png", and in the folders a and b.
+    for (size_t slash = 0; slash != path.npos; slash = path.find('/', slash + 1)) {
+      const std::string rest = path.substr(slash + 1);
+      register_as(rest);
+      const size_t folder_end = rest.find('/');
+      if (folder_end != rest.npos) add_to(folders_[name_key(rest.substr(0, folder_end))]);
     }
   }
 }
@@ -345,7 +393,7 @@ FileFinder::Found FileFinder::files(std::string cell) const {
   if (!files_.contains(cell.substr(cell.rfind('/') + 1)))  // The images may have been converted.
     cell.resize(without_image_suffix(cell).size());
   if (Found exact = at(cell); !exact.empty()) return exact;
-  for (const std::string& name : {cell, "\n" + name_key(cell)})  // A spreadsheet makes 7 or 7.0 of 007.
+  for (const std::string& name : {cell, unpadded_number_key(cell)})  // A spreadsheet makes 7 or 7.0 of 007.
     if (const auto found = files_.find(name); found != files_.end()) return found->second;
   for (size_t slash = cell.find('/'); slash != cell.npos; slash = cell.find('/', slash + 1))
     if (Found rest = at(cell.substr(slash + 1)); !rest.empty()) return rest;  // It begins above the table's folder.
@@ -373,12 +421,16 @@ TableColumns::TableColumns(Table& table, const std::vector<size_t>& files, const
 
 void TableColumns::choose_group(const ReadOptions& options, bool is_index) {
   guessed_group = table_.find({"guessed_group"});
-  const bool has_own_groups = is_index && fs::path(table_.name).stem() != "metadata";  // not Hugging Face's table
-  const std::optional<size_t> patient_column =
-      table_.find({has_own_groups ? "group" : "patient_id", "patient_id", "patientid", "patient", "subject_id"});
-  // In a table that agon did not write, a column "group" may be a visit or an arm of the study, so it is only a guess.
-  const std::optional<size_t> possible_group_column =
-      table_.find({table_.find({"file_name"}) ? "group" : "lesion_id", "lesion_id"});
+  // In an index, the column "group" holds the patients. In other tables, which include Hugging Face's metadata.csv, it
+  // may be a visit or an arm of the study, so it is at most a guess.
+  const bool group_means_patient = is_index && fs::path(table_.name).stem() != "metadata";
+  std::optional<size_t> patient_column;
+  if (group_means_patient) patient_column = table_.find({"group"});
+  if (!patient_column) patient_column = table_.find({"patient_id", "patientid", "patient", "subject_id"});
+  std::optional<size_t> possible_group_column;
+  if (table_.find({"file_name"})) possible_group_column = table_.find({"group"});
+  if (!possible_group_column) possible_group_column = table_.find({"lesion_id"});
+
   if (!options.group_column.empty())
     group = table_.require(options.group_column);
   else if (is_free(patient_column))
@@ -394,28 +446,34 @@ void TableColumns::choose_group(const ReadOptions& options, bool is_index) {
 
 void TableColumns::choose_label_and_attributes(Table& table, const std::string& label_name, const ReadOptions& options,
                                                bool is_index) {
-  std::vector<size_t> columns = choose_label(table, label_name, !is_index && options.attributes.empty());
+  const bool may_guess_label = !is_index && options.attributes.empty();
+  std::vector<size_t> as_attributes = choose_label(table, label_name, may_guess_label);
   replaces_labels =
-      !columns.empty() || (label && table.class_names.empty() && AttributeColumn(table, *label).is_no_class());
-  if (replaces_labels && label) columns.push_back(*label);
-  if (options.attributes != "none")
-    for (const std::string& name : split_list(options.attributes.substr(options.attributes.rfind(':') + 1)))
-      columns.push_back(table.require(name));
+      !as_attributes.empty() || (label && table.class_names.empty() && AttributeColumn(table, *label).is_no_class());
+  if (replaces_labels && label) as_attributes.push_back(*label);
+
+  if (options.attributes != "none") {
+    const std::string named_columns = options.attributes.substr(options.attributes.rfind(':') + 1);  // after FILE:
+    for (const std::string& name : split_list(named_columns)) as_attributes.push_back(table.require(name));
+  }
+  // Without --attributes, an index says itself which of its columns are attributes.
   if (is_index && options.attributes.empty()) {
     for (const std::string& name : listed_names(table, kAttributesColumn)) {
       const std::optional<size_t> column = table.find({name + kAttributeSuffix, name});
       const bool is_named_label = column == label && !label_name.empty();
       if (!column || is_named_label) continue;
-      columns.push_back(*column);
-      table.columns[*column] = name;
+      as_attributes.push_back(*column);
+      table.columns[*column] = name;  // without the suffix that index_text() gives to a reserved name
     }
   }
-  if (label && std::ranges::count(columns, *label) > 0) {
+
+  const bool label_is_attribute = label && std::ranges::count(as_attributes, *label) > 0;
+  if (label_is_attribute) {
     label.reset();
     replaces_labels = true;
   }
-  if (options.attributes == "none") columns.clear();
-  for (const size_t column : columns) attributes_.try_emplace(column, table, column);
+  if (options.attributes == "none") return;
+  for (const size_t column : as_attributes) attributes_.try_emplace(column, table, column);
 }
 
 void TableColumns::check_published_columns(size_t original_columns, const ReadOptions& options) const {
@@ -478,33 +536,26 @@ bool TableColumns::is_free(std::optional<size_t> column) const {
 }
 
 std::vector<size_t> TableColumns::choose_label(Table& table, const std::string& name, bool may_guess) {
-  std::vector<size_t> listed_columns;
-  if (name == "none") return listed_columns;
-  if (!name.empty()) {
-    label = table.find({name});
-    if (label) return listed_columns;
-  }
-  for (const std::string& column_name : split_list(name)) listed_columns.push_back(table.require(column_name));
+  if (name == "none") return {};
   if (name.empty()) {
-    std::vector<size_t> ending_in_label;
-    for (size_t column = 0; column < table.columns.size(); ++column)
-      if (const std::string key = name_key(table.columns[column]); key.ends_with(" label") || key.ends_with(" labels"))
-        ending_in_label.push_back(column);
     label = table.find({"label", "labels", "class", "class_name", "category", "target", "diagnosis", "dx"});
-    if (!is_free(label) && ending_in_label.size() == 1) label = ending_in_label[0];
-    // A table of two columns, without a header or with "label" in its name, has the labels beside the files.
-    const bool may_be_label_list = !is_free(label) && may_guess && table.columns.size() == 2;
-    if (may_be_label_list &&
-        (table.columns[0] == "1" || ascii_lower(fs::path(table.name).filename().string()).find("label") != name.npos))
-      label = 1 - files_[0];
+    if (!is_free(label)) label = only_column_ending_in_label(table);
+    if (!is_free(label) && may_guess && is_plain_label_list(table)) label = 1 - files_[0];  // the other of two columns
     if (!is_free(label)) label.reset();
     // Columns such as "sex=female" are encoded attributes, and must not be merged into a label.
     const auto is_encoded_attribute = [](const std::string& column) { return column.find('=') != column.npos; };
-    if (label || !may_guess || std::ranges::any_of(table.columns, is_encoded_attribute)) return listed_columns;
+    if (label || !may_guess || std::ranges::any_of(table.columns, is_encoded_attribute)) return {};
+  } else {
+    label = table.find({name});
+    if (label) return {};
   }
+
+  // No single column holds the label, so try one-hot columns: those that `name` lists, or else any.
+  std::vector<size_t> listed_columns;
+  for (const std::string& column_name : split_list(name)) listed_columns.push_back(table.require(column_name));
   const std::optional<std::string> note = merge_one_hot_columns(table, files_[0], listed_columns);
   if (!note) return listed_columns;
-  label = table.columns.size() - 1;
+  label = table.columns.size() - 1;  // The merged column was appended.
   findings.push_back({Finding::kLayout, *note});
   return {};
 }
@@ -716,6 +767,30 @@ class RowFileResolver {
   std::unordered_map<std::string, size_t> first_rows_;  // by file
 };
 
+/// Checks that all rows of a group, such as a patient, are in the same split.
+class GroupSplitChecker {
+ public:
+  /// Keeps a reference to `table`.
+  explicit GroupSplitChecker(const Table& table) : table_(table) {}
+
+  /// Throws Error(kData) if `row`, which is row `i` of the table, is in another split than the first row of its group.
+  void check(size_t i, const IndexRow& row) {
+    if (row.group.empty() || row.split.empty()) return;
+    const FirstRow& first = first_rows_.try_emplace(group_key(row), FirstRow{i, row.split}).first->second;
+    if (split_initials(first.split) != split_initials(row.split))
+      fail(ErrorCode::kData, "the group \"{}\" is in the split {} in row {}, but in {} in {}; move it to one split",
+           row.group, first.split, table_.numbers[first.index], row.split, table_.place(i));
+  }
+
+ private:
+  struct FirstRow {
+    size_t index;
+    std::string split;
+  };
+  const Table& table_;
+  std::map<uint64_t, FirstRow> first_rows_;  // by group_key()
+};
+
 }  // namespace
 
 Index parse_index(Table table, FileTree tree, const ReadOptions& options) {
@@ -723,14 +798,15 @@ Index parse_index(Table table, FileTree tree, const ReadOptions& options) {
   const ReservedColumns reserved = find_reserved_columns(table);
   const bool may_list_classes = table.find({"label"}) && table.class_names.empty() && options.labels.empty();
   if (may_list_classes) table.class_names = listed_names(table, kClassesColumn);
-  const TableColumns columns(table, reserved.all, options.labels.substr(options.labels.rfind(':') + 1), options, true);
+  const std::string label_column = options.labels.substr(options.labels.rfind(':') + 1);  // after FILE:
+  const TableColumns columns(table, reserved.all, label_column, options, /*is_index=*/true);
   Index index{.tree = std::move(tree),
               .class_names = table.class_names,
               .findings = columns.findings,
               .layouts = {Layout::kTable},
               .groups_are_given = true};
   RowFileResolver files(table, reserved, options, index);
-  std::map<uint64_t, std::pair<size_t, std::string>> groups;  // the first row and split of each
+  GroupSplitChecker groups(table);
   for (size_t i = 0; i < table.rows.size(); ++i) {
     const std::vector<std::string>& cells = table.rows[i];
     IndexRow row = columns.read(i);
@@ -741,12 +817,7 @@ Index parse_index(Table table, FileTree tree, const ReadOptions& options) {
            cells[*columns.split]);
     // A patient in two splits is an error, unless mark_doubtful_rows() has marked the row; that gives only a warning.
     const bool may_span_splits = reserved.doubt && cells[*reserved.doubt] == kSharedGroup;
-    if (!row.group.empty() && !row.split.empty() && !may_span_splits) {
-      const auto& [first, split] = groups.try_emplace(group_key(row), i, row.split).first->second;
-      if (split.substr(0, 2) != row.split.substr(0, 2))  // Two letters equate spellings such as "val" and "validation".
-        fail(ErrorCode::kData, "the group \"{}\" is in the split {} in row {}, but in {} in {}; move it to one split",
-             cells[*columns.group], split, table.numbers[first], row.split, table.place(i));
-    }
+    if (!may_span_splits) groups.check(i, row);
     if (is_complete) index.rows.push_back(std::move(row));
   }
   if (may_list_classes && !lists_its_classes(index)) index.class_names.clear();  // Somebody has changed the labels.
@@ -782,7 +853,7 @@ void read_dicom_patients(Index& index) {
 void mark_doubtful_rows(Index& index) {
   std::map<uint64_t, std::set<std::string>> splits;  // by group
   for (const IndexRow& row : index.rows)
-    if (!row.group.empty() && !row.split.empty()) splits[group_key(row)].insert(row.split.substr(0, 2));
+    if (!row.group.empty() && !row.split.empty()) splits[group_key(row)].insert(split_initials(row.split));
   const std::vector<Lack> omissions = index.omissions();
   for (size_t i = 0; i < index.rows.size(); ++i) {
     IndexRow& row = index.rows[i];
@@ -823,19 +894,27 @@ std::string index_text(const Index& index, const std::string& folder, const std:
                                      {"split", &IndexRow::split},
                                      {"site", &IndexRow::site}})
     add_column(name, std::mem_fn(member));
-  for (const auto& column : attribute_columns(index))
-    add_column(column.second, [&](const IndexRow& row) {
-      return row.attribute_cells.contains(column.first) ? row.attribute_cells.at(column.first) : "NA";
+  const std::map<std::string, std::string> attributes = attribute_columns(index);
+  for (const auto& attribute : attributes) {
+    const std::string& name = attribute.first;
+    const std::string& written_name = attribute.second;
+    add_column(written_name, [&](const IndexRow& row) {
+      return row.attribute_cells.contains(name) ? row.attribute_cells.at(name) : "NA";
     });
+  }
   add_column("doubt", std::mem_fn(&IndexRow::doubt));
+
+  // The last columns describe the whole index, and repeat one value in each row.
   add_column("root", [&](const IndexRow&) { return root; });
-  nlohmann::json attributes;
-  for (const auto& [name, written] : attribute_columns(index)) attributes.push_back(name);
-  add_column(kAttributesColumn,
-             [text = attributes.empty() ? "" : json_text(attributes)](const IndexRow&) { return text; });
-  // A long list of classes is written only in the first row.
-  add_column(kClassesColumn, [&, text = classes_to_keep(index)](const IndexRow& row) {
-    return &row == index.rows.data() || text.size() < 100 ? text : "";
+  nlohmann::json attribute_names;
+  for (const auto& [name, written_name] : attributes) attribute_names.push_back(name);
+  const std::string attribute_list = attribute_names.empty() ? "" : json_text(attribute_names);
+  add_column(kAttributesColumn, [&](const IndexRow&) { return attribute_list; });
+  const std::string class_list = classes_to_keep(index);
+  const bool is_too_long_to_repeat = class_list.size() >= 100;
+  add_column(kClassesColumn, [&](const IndexRow& row) {
+    const bool is_first_row = &row == index.rows.data();
+    return is_first_row || !is_too_long_to_repeat ? class_list : "";
   });
   return fmt::format("{}\n", fmt::join(lines, "\n"));
 }

@@ -59,6 +59,21 @@ std::string_view beginning_of(const std::string& file) {
   return stem.substr(0, stem.find_first_of(kDigits));
 }
 
+/// Returns how many files in `kinds` have the same path as another, apart from the part of the name that is their key.
+/// `part_of` finds that part.
+size_t count_repeated_rests(const PathsByKey& kinds, std::string_view (*part_of)(const std::string&)) {
+  std::unordered_set<std::string> rests;
+  size_t repeated = 0;
+  for (const auto& [part, alike] : kinds)
+    for (const std::string& file : alike) {
+      std::string rest(without_image_suffix(file));
+      if (!part.empty()) rest.erase(part_of(file).data() - file.data(), part.size());
+      const bool is_new = rests.insert(std::move(rest)).second;
+      if (!is_new) ++repeated;
+    }
+  return repeated;
+}
+
 /// Groups `files` by the part of their names that `part_of` returns, such as "_real" and "_mean" for 1_real.png and
 /// 1_mean.png. Files whose part is rare go into the group "". Returns an empty map unless there are 2 to `max_kinds`
 /// groups, and many files have a partner whose name differs only in that part.
@@ -68,19 +83,17 @@ PathsByKey partners_by(const Paths& files, std::string_view (*part_of)(const std
     const bool is_frequent = alike.size() >= 3 && 12 * alike.size() >= files.size();
     std::ranges::move(alike, std::back_inserter(kinds[is_frequent ? part : ""]));
   }
-  std::unordered_set<std::string> rests;  // the paths without that part, which are equal for partners
-  for (const auto& [part, alike] : kinds)
-    for (const std::string& file : alike) {
-      const size_t at = part.empty() ? 0 : part_of(file).data() - file.data();
-      rests.insert(std::string(without_image_suffix(file)).erase(at, part.size()));
-    }
-  const bool have_partners = 5 * (files.size() - rests.size()) > files.size();
+  if (kinds.size() < 2 || kinds.size() > max_kinds) return {};
   const auto is_counter = [](const auto& kind) {
     return has_digit(kind.first) && kind.first.find_first_not_of("_-. 0123456789") == kind.first.npos;
   };
   // Only a word such as "_mask" can tell a file from a partner that has no such part.
-  const bool is_partial = kinds.contains("") && (part_of != ending_of || std::ranges::any_of(kinds, is_counter));
-  return have_partners && !is_partial && kinds.size() > 1 && kinds.size() <= max_kinds ? kinds : PathsByKey();
+  const bool has_files_without_part = kinds.contains("");
+  const bool parts_are_ending_words = part_of == ending_of && std::ranges::none_of(kinds, is_counter);
+  if (has_files_without_part && !parts_are_ending_words) return {};
+  const bool many_have_partners = 5 * count_repeated_rests(kinds, part_of) > files.size();
+  if (!many_have_partners) return {};
+  return kinds;
 }
 
 /// Divides files into the kinds that may be partners, by the end or else the start of their names.
@@ -97,12 +110,31 @@ bool differ_in_suffix(const Paths& files) {
   return 10 * (files.size() - stems.size()) > files.size();
 }
 
+/// Cuts `beginning`, which `stem` shares with other names, back to text that ends a word; "" if it does not.
+std::string_view beginning_as_whole_words(std::string_view beginning, std::string_view stem) {
+  // Digits next to the varying part belong to the same number, even if all files share them.
+  beginning = beginning.substr(0, beginning.find_first_of("0123456789(["));
+  const bool ends_in_separator = beginning.find_last_of("_-. ") + 1 == beginning.size();
+  const bool precedes_number = has_digit(stem.substr(beginning.size(), 1));
+  const bool ends_word = ends_in_separator || precedes_number;
+  return ends_word && is_utf8(std::string(beginning)) ? beginning : std::string_view();
+}
+
+/// Cuts `ending`, which several names share, back to text that begins a word; "" if it does not.
+std::string_view ending_as_whole_words(std::string_view ending) {
+  ending.remove_prefix(std::min(ending.find_first_not_of("0123456789)]"), ending.size()));
+  if (!has_digit(ending))
+    ending.remove_prefix(std::min(ending.find_first_of("_-. ABCDEFGHIJKLMNOPQRSTUVWXYZ"), ending.size()));
+  return is_utf8(std::string(ending)) ? ending : std::string_view();
+}
+
 /// Returns a FileKind for `files`, with the prefix, the ending and the file suffix that all their names share. Prefix
 /// and ending are cut back to whole words, so img_001_a.png and img_002_a.png give "img_", "_a" and ".png".
 FileKind with_common_text(const std::string& folder, Paths files) {
-  auto [beginning, suffix] = stem_and_suffix(files[0]);
-  std::string_view ending = beginning;
-  size_t shortest = beginning.size();
+  auto [first_stem, suffix] = stem_and_suffix(files[0]);
+  std::string_view beginning = first_stem;
+  std::string_view ending = first_stem;
+  size_t shortest = first_stem.size();
   for (const std::string& file : files) {
     const auto [stem, own_suffix] = stem_and_suffix(file);
     while (!stem.starts_with(beginning)) beginning.remove_suffix(1);
@@ -110,19 +142,14 @@ FileKind with_common_text(const std::string& folder, Paths files) {
     if (own_suffix != suffix) suffix = {};
     shortest = std::min(shortest, stem.size());
   }
-  // Digits next to the varying part belong to the same number, even if all files share them.
-  beginning = beginning.substr(0, beginning.find_first_of("0123456789(["));
-  ending.remove_prefix(std::min(ending.find_first_not_of("0123456789)]"), ending.size()));
-  if (!has_digit(ending))
-    ending.remove_prefix(std::min(ending.find_first_of("_-. ABCDEFGHIJKLMNOPQRSTUVWXYZ"), ending.size()));
-  const std::string_view rest = stem_and_suffix(files[0]).first.substr(beginning.size());
-  const bool ends_word = beginning.find_last_of("_-. ") + 1 == beginning.size() || has_digit(rest.substr(0, 1));
-  if (!ends_word || !is_utf8(std::string(beginning))) beginning = {};
-  const bool is_whole_suffix_known = !suffix.empty() || has_image_suffix(files[0]);
-  if (beginning.size() + ending.size() > shortest || !is_whole_suffix_known || !is_utf8(std::string(ending)))
-    ending = {};
+  beginning = beginning_as_whole_words(beginning, first_stem);
+  ending = ending_as_whole_words(ending);
+  const bool overlaps_beginning = beginning.size() + ending.size() > shortest;
+  // A pattern may leave out only the suffix of an image. Any other suffix that varies must be covered by the *.
+  const bool can_match_suffix = !suffix.empty() || has_image_suffix(files[0]);
+  if (overlaps_beginning || !can_match_suffix) ending = {};
   FileKind kind{folder, {}, std::string(beginning), std::string(ending), std::string(suffix)};
-  kind.files = std::move(files);
+  kind.files = std::move(files);  // last, because the views above point into them
   return kind;
 }
 

@@ -45,6 +45,26 @@ std::string without_words(std::string_view name, const auto& drops) {
   return rest;
 }
 
+/// Returns the positions at which the words of `piece` end, which is not empty and has no separators. A word ends
+/// before a capital, and where a number begins or ends.
+std::vector<size_t> word_ends_in(std::string_view piece) {
+  const auto is_digit = [](char c) { return c >= '0' && c <= '9'; };
+  const auto is_upper = [](char c) { return c >= 'A' && c <= 'Z'; };
+  std::vector<size_t> ends;
+  int letter_runs = is_digit(piece[0]) ? 0 : 1;
+  for (size_t i = 1; i < piece.size(); ++i) {
+    letter_runs += is_digit(piece[i - 1]) && !is_digit(piece[i]);
+    const bool borders_number = is_digit(piece[i - 1]) != is_digit(piece[i]);
+    const bool is_camel_hump = is_upper(piece[i]) && !is_upper(piece[i - 1]);
+    if (borders_number || is_camel_hump) ends.push_back(i);
+  }
+  if (letter_runs > 1) ends.clear();                             // A piece such as "a3f9c" is a hash, and stays whole.
+  for (const std::string_view split : {"train", "test", "val"})  // as in "trainmasks"
+    if (piece.starts_with(split) && is_among(piece.substr(split.size()), kMaskWords)) ends.push_back(split.size());
+  ends.push_back(piece.size());
+  return ends;
+}
+
 }  // namespace
 
 bool mentions(std::string_view text, const Words& parts) {
@@ -53,28 +73,15 @@ bool mentions(std::string_view text, const Words& parts) {
 }
 
 Words words_of(std::string_view name) {
-  const auto is_digit = [](char c) { return c >= '0' && c <= '9'; };
-  const auto is_upper = [](char c) { return c >= 'A' && c <= 'Z'; };
   Words words;
   size_t start = name.find_first_not_of(kWordSeparators);
   while (start != name.npos) {
     const size_t end = std::min(name.find_first_of(kWordSeparators, start), name.size());
-    std::vector<size_t> cuts;  // where the words of the piece [start, end) end
-    int letter_runs = is_digit(name[start]) ? 0 : 1;
-    for (size_t i = start + 1; i < end; ++i) {
-      letter_runs += is_digit(name[i - 1]) && !is_digit(name[i]);
-      if (is_digit(name[i - 1]) != is_digit(name[i]) || (is_upper(name[i]) && !is_upper(name[i - 1])))
-        cuts.push_back(i);
-    }
-    if (letter_runs > 1) cuts.clear();  // A piece such as "a3f9c" is a hash, and stays whole.
-    for (const std::string_view split : {"train", "test", "val"})  // as in "trainmasks"
-      if (const std::string_view piece = name.substr(start, end - start);
-          piece.starts_with(split) && is_among(piece.substr(split.size()), kMaskWords))
-        cuts.push_back(start + split.size());
-    cuts.push_back(end);
-    for (const size_t cut : cuts) {
-      words.push_back(name.substr(start, cut - start));
-      start = cut;
+    const std::string_view piece = name.substr(start, end - start);
+    size_t word_start = 0;
+    for (const size_t word_end : word_ends_in(piece)) {
+      words.push_back(piece.substr(word_start, word_end - word_start));
+      word_start = word_end;
     }
     start = name.find_first_not_of(kWordSeparators, end);
   }
@@ -89,7 +96,8 @@ std::string split_of_word(std::string_view word) {
 
 std::pair<std::string, std::string> without_split(std::string_view name) {
   std::string split = as_split(ascii_lower(name));
-  if (!split.empty() || name.size() <= 2) return {split.empty() ? std::string(name) : "", split};
+  if (!split.empty()) return {"", split};
+  if (name.size() <= 2) return {std::string(name), ""};  // On its own, "tr" or "te" may as well be a class.
   std::string rest = without_words(name, [&](const std::string& word) {
     const std::string named_split = split_of_word(word);
     if (split.empty()) split = named_split;

@@ -87,38 +87,47 @@ IndexRow row_of(const MatchedFile& image) {
           .split = values[PathPattern::kSplit]};
 }
 
+using FilesByChannel = std::map<std::string, const MatchedFile*>;
+
+/// Returns the names of the `channels` of one image: in the order red, green, blue if they are colors, and else sorted.
+Paths ordered_channel_names(const FilesByChannel& channels) {
+  std::set<std::string> names;
+  for (const auto& [name, file] : channels) names.insert(name);
+  for (const Paths& colors : {Paths{"r", "g", "b"}, Paths{"R", "G", "B"}, Paths{"red", "green", "blue"}})
+    if (std::ranges::is_permutation(names, colors)) return colors;
+  return sorted_class_names(names);
+}
+
+/// Returns the names of the channels that most `images` have. In a tie, the longer list wins.
+Paths usual_channel_names(const std::map<std::string, FilesByChannel>& images) {
+  std::map<Paths, size_t> counts;
+  for (const auto& [key, channels] : images) ++counts[ordered_channel_names(channels)];
+  const auto count_and_length = [](const auto& entry) { return std::pair(entry.second, entry.first.size()); };
+  return std::ranges::max_element(counts, {}, count_and_length)->first;
+}
+
 /// Merges the files that hold the {channel}s of one image into one row, and keeps only each image's first file in
 /// images.files. An image whose set of channels is not the most frequent one is reported in result.flaws.
 void add_rows_of_channels(FileRole& images, MatchedFiles& result) {
-  using Channels = std::map<std::string, const MatchedFile*>;
   const PairingKey key_of(images.pattern, images.pattern);
-  std::map<std::string, Channels> by_key;
+  std::map<std::string, FilesByChannel> by_key;
   for (const MatchedFile& file : images.files) {
     const auto [known, is_new] = by_key[key_of(file.match)].emplace(file.match.values[PathPattern::kChannel], &file);
     if (!is_new) fail_for_rivals(known->second->path, file.path, "the same channel of an image");
   }
-  const auto names_of = [](const Channels& channels) {
-    std::set<std::string> names;
-    for (const auto& [name, file] : channels) names.insert(name);
-    for (const Paths& colors : {Paths{"r", "g", "b"}, Paths{"R", "G", "B"}, Paths{"red", "green", "blue"}})
-      if (std::ranges::is_permutation(names, colors)) return colors;
-    return sorted_class_names(names);
-  };
-  std::map<Paths, size_t> counts;
-  for (const auto& [key, channels] : by_key) ++counts[names_of(channels)];
-  const Paths usual = std::ranges::max_element(counts, {}, [](const auto& entry) {
-                        return std::pair(entry.second, entry.first.size());
-                      })->first;
+  const Paths usual = usual_channel_names(by_key);
 
   std::vector<MatchedFile> first_files;
   for (const auto& [key, channels] : by_key) {
-    if (names_of(channels) != usual) {
+    if (ordered_channel_names(channels) != usual) {
       result.flaws.push_back(fmt::format("{} is of an image with {} channels, unlike the {} of most",
                                          channels.begin()->second->path, channels.size(), usual.size()));
       for (const auto& [name, file] : channels) result.unused.push_back({file->path, "lacks a channel"});
       continue;
     }
-    IndexRow& row = result.rows.emplace_back(row_of(first_files.emplace_back(*channels.at(usual[0]))));
+    const MatchedFile& first_channel = *channels.at(usual[0]);
+    first_files.push_back(first_channel);
+    IndexRow& row = result.rows.emplace_back(row_of(first_channel));
     for (const std::string& name : std::span(usual).subspan(1)) row.contrasts.push_back(channels.at(name)->path);
   }
   images.files = std::move(first_files);
@@ -151,9 +160,12 @@ void add_partners(const FileRole& images, const FileRole& partners, std::string 
       if ((row.*value).empty()) row.*value = stated.*value;
     paired_splits.insert(row.split);
   }
-  for (const IndexRow& row : result.rows)
-    if ((row.*column).empty() && (!is_held_out(row.split) || paired_splits.contains(row.split)))
+  for (const IndexRow& row : result.rows) {
+    // A held-out split may lack partners altogether, as in competitions.
+    const bool needs_partner = !is_held_out(row.split) || paired_splits.contains(row.split);
+    if (needs_partner && (row.*column).empty())
       result.flaws.push_back(fmt::format("{} has no {}", row.file, partners.name));
+  }
   std::ranges::move(without_image, std::back_inserter(result.flaws));
 }
 

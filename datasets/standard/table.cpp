@@ -119,11 +119,14 @@ Table parse_csv(std::string_view text, const std::string& path, bool keeps_ragge
     while (cells.size() > table.columns.size() && cells.back().empty()) cells.pop_back();
     // Some programs end the header, or the rows, with a separator.
     if (cells.size() + 1 == table.columns.size() && table.columns.back().empty()) cells.emplace_back();
-    if (cells.size() != table.columns.size() && keeps_ragged && table.columns.size() <= 4 * cells.size())
+    if (cells.size() != table.columns.size()) {
+      // Rows are padded to the header's length later, so very short ones could take far more memory than the file.
+      const bool is_tolerated = keeps_ragged && table.columns.size() <= 4 * cells.size();
+      if (!is_tolerated)
+        fail(ErrorCode::kData, "expected {} fields as in the header, found {} in row {} of {}", table.columns.size(),
+             cells.size(), row, path);
       table.ragged.insert(row);
-    else if (cells.size() != table.columns.size())
-      fail(ErrorCode::kData, "expected {} fields as in the header, found {} in row {} of {}", table.columns.size(),
-           cells.size(), row, path);
+    }
     // Spreadsheets write semicolons where the comma is the decimal mark.
     if (separator == ';') std::ranges::for_each(cells, use_decimal_point);
     table.rows.push_back(std::move(cells));
@@ -170,6 +173,29 @@ Table parse_json_lines(std::string_view text, const std::string& path) {
   return table;
 }
 
+/// Appends a row for one `entry` of StyleGAN's "labels": [file, label], or [file, 0, 1, ...] for a vector. If the table
+/// has class names, the label is an index into them.
+void add_stylegan_label(Table& table, const nlohmann::json& entry, const std::string& path) {
+  const bool has_names = !table.class_names.empty();
+  const bool is_vector = !has_names && entry.size() > 2 && std::ranges::none_of(entry, &nlohmann::json::is_structured);
+  if (!entry.is_array() || (entry.size() != 2 && !is_vector) || !entry[0].is_string())
+    fail(ErrorCode::kData, "expected [file, label] as element {} of \"labels\" in {}", table.rows.size(), path);
+  const std::string file = cell_text(entry[0]);
+  std::string label;
+  if (has_names) {
+    if (!entry[1].is_number_unsigned() || entry[1].get<uint64_t>() >= table.class_names.size())
+      fail(ErrorCode::kData, "expected a label from 0 to {} for {} in {}, found {}", table.class_names.size() - 1, file,
+           path, cell_text(entry[1]));
+    label = table.class_names[entry[1].get<size_t>()];
+  } else if (is_vector) {
+    label = cell_text(nlohmann::json(entry.begin() + 1, entry.end()));
+  } else {
+    label = cell_text(entry[1]);
+  }
+  table.rows.push_back({file, label});
+  table.numbers.push_back(std::ssize(table.rows));
+}
+
 /// Parses a JSON list of objects, or StyleGAN's {"labels": [[file, label], ...]} with optional "class_names". Returns a
 /// table without columns for any other JSON.
 Table parse_json_table(std::string_view text, const std::string& path) {
@@ -185,19 +211,7 @@ Table parse_json_table(std::string_view text, const std::string& path) {
   Table table{.columns = {"file", "label"}};
   if (const auto names = json.find("class_names"); names != json.end() && names->is_array())
     for (const nlohmann::json& name : *names) table.class_names.push_back(cell_text(name));
-  for (const nlohmann::json& pair : *labels) {
-    const bool is_named = !table.class_names.empty();
-    const bool is_vector = !is_named && pair.size() > 2 && std::ranges::none_of(pair, &nlohmann::json::is_structured);
-    if (!pair.is_array() || (pair.size() != 2 && !is_vector) || !pair[0].is_string())  // or [file, 0, 1, ...]
-      fail(ErrorCode::kData, "expected [file, label] as element {} of \"labels\" in {}", table.rows.size(), path);
-    if (is_named && (!pair[1].is_number_unsigned() || pair[1].get<uint64_t>() >= table.class_names.size()))
-      fail(ErrorCode::kData, "expected a label from 0 to {} for {} in {}, found {}", table.class_names.size() - 1,
-           cell_text(pair[0]), path, cell_text(pair[1]));
-    table.rows.push_back(
-        {cell_text(pair[0]), is_named ? table.class_names[pair[1].get<size_t>()]
-                                      : cell_text(is_vector ? nlohmann::json(pair.begin() + 1, pair.end()) : pair[1])});
-    table.numbers.push_back(std::ssize(table.rows));
-  }
+  for (const nlohmann::json& entry : *labels) add_stylegan_label(table, entry, path);
   return table;
 }
 

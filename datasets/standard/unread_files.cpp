@@ -123,13 +123,17 @@ std::string doubt_list(const Index& index, const ListFile& file, const RowsBySte
   if (file.is_training_log()) return {};
   if (!index.has(&IndexRow::split) && file.seems_to_define_splits())
     return file.path + " seems to define splits, but is not read";
+  // Once the user or a table has said where the labels are, other lists do not matter.
   if (!(options.labels + options.attributes).empty() || index.layouts.contains(Layout::kTable)) return {};
   if (is_coco_file(index.tree, file.path))
     return options.masks.empty() ? file.path + " has COCO annotations, but no masks for these images" : "";
   const bool has_labels = index.has(&IndexRow::label), has_masks = index.has(&IndexRow::mask);
-  if (file.names_images())
-    return (has_labels || has_masks) && file.repeats_splits(rows) ? "" : file.path + " names images, but is not read";
-  return !has_labels && file.may_hold_labels(has_masks) ? file.path + " may describe the images, but is not read" : "";
+  if (file.names_images()) {
+    const bool adds_nothing = (has_labels || has_masks) && file.repeats_splits(rows);
+    return adds_nothing ? "" : file.path + " names images, but is not read";
+  }
+  if (!has_labels && file.may_hold_labels(has_masks)) return file.path + " may describe the images, but is not read";
+  return {};
 }
 
 /// Returns true if the archive at `path` has already been extracted: all of its data files exist beside it, or in a
@@ -161,6 +165,37 @@ bool is_webdataset_shard(const FileTree& tree, const std::string& path) try {
   return false;
 }
 
+bool is_container_name(const std::string& path) { return is_archive_name(path) || is_tfrecord_name(path); }
+
+/// Adds a doubt about the first archive or TFRecord file of `index` that has not been extracted, if there is one.
+void doubt_unopened_container(Index& index) {
+  for (const std::string& path : index.other_files)
+    if (is_container_name(path) && !is_unpacked(index.tree, path)) {
+      index.doubts.push_back(path + " may hold further images, but is not read");
+      return;
+    }
+}
+
+/// Divides unread files of one suffix by what they may describe.
+struct UnreadFiles {
+  Paths per_image;  ///< files such as 17.xml, which annotate one image each
+  Paths lists;      ///< the others, which may list many images; shallowest first
+};
+
+/// Divides `paths`, which have the same suffix, by whether each belongs to one of the images in `rows`.
+UnreadFiles classify_unread_files(const Paths& paths, const RowsByStem& rows) {
+  // Many numbered files belong to single images, even if their names do not match.
+  const bool are_many = paths.size() >= 10 && 4 * paths.size() > rows.size();
+  UnreadFiles files;
+  for (const std::string& path : paths) {
+    const std::string_view stem = stem_of(std::string_view(path).substr(0, path.rfind('.')));
+    const bool is_per_image = rows.contains(stem) || (are_many && has_digit(stem));
+    (is_per_image ? files.per_image : files.lists).push_back(path);
+  }
+  std::ranges::stable_sort(files.lists, {}, [](const std::string& path) { return std::ranges::count(path, '/'); });
+  return files;
+}
+
 }  // namespace
 
 bool is_harmless(const std::string& path) {
@@ -182,34 +217,22 @@ bool is_archive_name(const std::string& path) {
 
 void doubt_other_files(Index& index, const ReadOptions& options) {
   constexpr size_t kMaxLists = 64;  // of one suffix
+  doubt_unopened_container(index);
   std::map<std::string, Paths> paths_by_suffix;
-  std::string container;
   for (const std::string& path : index.other_files)
-    if (is_archive_name(path) || is_tfrecord_name(path)) {
-      if (container.empty() && !is_unpacked(index.tree, path)) container = path;
-    } else if (!is_harmless(path)) {
-      paths_by_suffix[suffix_of(path)].push_back(path);
-    }
-  if (!container.empty()) index.doubts.push_back(container + " may hold further images, but is not read");
+    if (!is_container_name(path) && !is_harmless(path)) paths_by_suffix[suffix_of(path)].push_back(path);
   if (paths_by_suffix.empty()) return;
 
   RowsByStem rows;
   for (const IndexRow& row : index.rows) rows.emplace(stem_of(row.file), &row);
   std::multimap<size_t, std::string, std::greater<>> doubts;  // sorted by the number of images that they concern
-  for (auto& [suffix, paths] : paths_by_suffix) {
-    const bool are_many = paths.size() >= 10 && 4 * paths.size() > rows.size();
-    const auto is_list = [&](const std::string& path) {
-      const std::string_view stem = stem_of(std::string_view(path).substr(0, path.rfind('.')));
-      return !rows.contains(stem) && !(are_many && has_digit(stem));
-    };
-    // Files such as 17.xml annotate one image each. The other files may be lists of many images.
-    const std::span per_image(std::stable_partition(paths.begin(), paths.end(), is_list), paths.end());
-    if (20 * per_image.size() > rows.size() && options.masks.empty() && !index.layouts.contains(Layout::kTable))
+  const bool annotations_are_stated = !options.masks.empty() || index.layouts.contains(Layout::kTable);
+  for (const auto& [suffix, paths] : paths_by_suffix) {
+    const auto [per_image, lists] = classify_unread_files(paths, rows);
+    if (20 * per_image.size() > rows.size() && !annotations_are_stated)
       doubts.emplace(per_image.size(), fmt::format("{} files such as {} seem to annotate the images, but are not read",
                                                    per_image.size(), per_image.front()));
-    paths.resize(paths.size() - per_image.size());
-    std::ranges::stable_sort(paths, {}, [](const std::string& path) { return std::ranges::count(path, '/'); });
-    for (const std::string& path : std::span(paths).first(std::min(paths.size(), kMaxLists))) {
+    for (const std::string& path : std::span(lists).first(std::min(lists.size(), kMaxLists))) {
       const ListFile file(index.tree, path, rows);
       if (std::string doubt = doubt_list(index, file, rows, options); !doubt.empty())
         doubts.emplace(file.named.size(), std::move(doubt));

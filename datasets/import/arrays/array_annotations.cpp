@@ -43,8 +43,9 @@ void read_masks(const NamedArray& array, MaskDecoder& decoder, RawSplit& split, 
   ParallelPass("reading the masks of " + path, split.count).run(split.count, [&](int64_t n) {
     std::vector<double> values(reader.size());
     for (int64_t i = 0; i < reader.size(); ++i) values[i] = reader.value(n, i);
-    std::ranges::copy(decoder.decode(values, split.width, false, fmt::format("{}[{}] of {}", array.name, n, path)),
-                      masks->begin() + n * reader.size());
+    std::ranges::copy(
+        decoder.decode(values, split.width, /*is_lossy=*/false, fmt::format("{}[{}] of {}", array.name, n, path)),
+        masks->begin() + n * reader.size());
   });
 }
 
@@ -85,38 +86,61 @@ bool holds_attributes(const NamedArray& labels, const std::string& path) {
   return false;
 }
 
+namespace {
+
+/// Throws Error(kData) unless `array` holds one number, or a row of up to kMaxAttributes, for each of `count` samples.
+void check_attribute_array(const NamedArray& array, int64_t count, const std::string& path) {
+  const bool has_row_per_sample = !array.shape.empty() && array.shape.size() <= 2 && array.shape[0] == count;
+  if (!array.type.is_number() || !has_row_per_sample || array.size() < 1 || array.size() / count > kMaxAttributes)
+    fail(ErrorCode::kData,
+         "expected attributes as numbers [{0}] or [{0}, up to {1}], found {2} in {3}; choose others with --attributes "
+         "NAME, or --attributes none",
+         count, kMaxAttributes, array.text(), path);
+}
+
+/// Returns the name for the attributes in `array`: its own, without a split such as "train". Unless the user has named
+/// the array, that is only the word by which it was recognized.
+std::string attribute_name_of_array(const NamedArray& array, bool is_named_by_user) {
+  const ArrayName parts(array.name);
+  if (!is_named_by_user && !parts.word.empty()) return parts.word;
+  return parts.split == ArrayName::kNone ? array.name : parts.rest + parts.word;
+}
+
+/// Returns column `k` of `array`, whose `elements` are loaded. Throws Error(kData) if a value is no finite float.
+std::vector<float> read_attribute_column(const NamedArray& array, const ArrayElements& elements, int64_t k,
+                                         const std::string& path) {
+  const std::vector<int64_t> strides = array.strides();
+  std::vector<float> column;
+  for (int64_t n = 0; n < array.shape[0]; ++n) {
+    const double value = elements.number(n * strides[0] + k * strides.back());
+    const bool fits_float32 = std::abs(value) <= FLT_MAX;
+    if (!fits_float32)
+      fail(ErrorCode::kData, "expected finite attributes, found {} for sample {} in {} of {}; remove that sample",
+           value, n, array.text(), path);
+    column.push_back(static_cast<float>(value));
+  }
+  return column;
+}
+
+}  // namespace
+
 void read_attributes(const std::vector<const NamedArray*>& arrays, const NamedArray* names, bool are_named,
                      RawSplit& split, const std::string& path) {
   Annotations& annotations = split.annotations;
   std::vector<std::vector<float>> columns;
   for (const NamedArray* array : arrays) {
-    if (!array->type.is_number() || array->shape.empty() || array->shape.size() > 2 || array->shape[0] != split.count ||
-        array->size() < 1 || array->size() / split.count > kMaxAttributes)
-      fail(
-          ErrorCode::kData,
-          "expected attributes as numbers [{0}] or [{0}, up to {1}], found {2} in {3}; choose others with --attributes "
-          "NAME, or --attributes none",
-          split.count, kMaxAttributes, array->text(), path);
+    check_attribute_array(*array, split.count, path);
     const ArrayElements elements(*array, path);
-    const std::vector<int64_t> strides = array->strides();
-    const ArrayName parts(array->name);
-    // Name the attribute after its array, without the split ("train", "test") that the array's name may contain.
-    const std::string without_split = parts.split == ArrayName::kNone ? array->name : parts.rest + parts.word;
-    const std::string name = !are_named && !parts.word.empty() ? parts.word : without_split;
-    for (int64_t k = 0, count = array->size() / split.count; k < count; ++k) {
-      annotations.attribute_names.push_back(count == 1 ? name : fmt::format("{}_{}", name, k));
-      std::vector<float>& column = columns.emplace_back();
-      for (int64_t n = 0; n < split.count; ++n)
-        if (const double value = elements.number(n * strides[0] + k * strides.back()); std::abs(value) <= FLT_MAX)
-          column.push_back(static_cast<float>(value));
-        else
-          fail(ErrorCode::kData, "expected finite attributes, found {} for sample {} in {} of {}; remove that sample",
-               value, n, array->text(), path);
+    const std::string name = attribute_name_of_array(*array, are_named);
+    const int64_t array_columns = array->size() / split.count;
+    for (int64_t k = 0; k < array_columns; ++k) {
+      annotations.attribute_names.push_back(array_columns == 1 ? name : fmt::format("{}_{}", name, k));
+      columns.push_back(read_attribute_column(*array, elements, k, path));
     }
   }
   if (names && names->size() == std::ssize(columns)) annotations.attribute_names = read_class_names(*names, path);
   for (const std::string& name : annotations.attribute_names)
-    check_not_identifier(name.substr(0, name.find('=')), path);
+    check_not_identifier(name.substr(0, name.find('=')), path);  // In "city=Rome", the column is "city".
   for (int64_t n = 0; n < split.count; ++n)
     for (const std::vector<float>& column : columns) annotations.attributes.push_back(column[n]);
 }

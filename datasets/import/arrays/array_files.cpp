@@ -92,14 +92,33 @@ std::string add_labels_file(std::vector<NamedArray>& arrays, const fs::path& sou
   std::erase_if(arrays, [&](const NamedArray& array) { return array.name == stem; });
   add_array_file(arrays, file);
   add_sibling_files(arrays, file, options);
-  if (std::ranges::count(arrays, stem, &NamedArray::name) > 0) return stem + labels.substr(colon);
-  return colon < labels.size() ? stem + "/" + labels.substr(colon + 1) : labels;
+  // add_array_file() names the only array of a file STEM, and each of several STEM/NAME.
+  const bool has_one_array = std::ranges::count(arrays, stem, &NamedArray::name) > 0;
+  if (has_one_array) return stem + labels.substr(colon);  // What follows the colon is then a column.
+  const bool names_array = colon < labels.size();
+  return names_array ? stem + "/" + labels.substr(colon + 1) : labels;
 }
 
 /// Returns true for a folder with several .npy files at any depth.
 bool holds_sample_files(const fs::path& path) {
   const auto is_npy = [](const FileTree::File& file) { return file.path.ends_with(".npy"); };
   return fs::is_directory(path) && std::ranges::count_if(open_file_tree(path).files, is_npy) > 1;
+}
+
+/// Copies the `values` of `array` to `to` in C order. Returns the end of what it has written.
+std::byte* copy_in_c_order(const NamedArray& array, const ArrayElements& values, std::byte* to) {
+  if (!array.fortran_order) return std::copy(values.at(0), values.at(array.size()), to);
+  const std::vector<int64_t> strides = array.strides();
+  for (int64_t i = 0; i < array.size(); ++i) {
+    int64_t index = 0;
+    int64_t rest = i;
+    for (int64_t axis = std::ssize(strides) - 1; axis >= 0; --axis) {
+      index += rest % array.shape[axis] * strides[axis];
+      rest /= array.shape[axis];
+    }
+    to = std::copy(values.at(index), values.at(index + 1), to);
+  }
+  return to;
 }
 
 /// Stacks the .npy files `entries`, which hold one sample each, into an array "x_" + `split`, and their labels into
@@ -118,19 +137,7 @@ void add_stacked_files(std::vector<NamedArray>& arrays, const ImageFiles& files,
       const NamedArray sample = read(entry);
       if (sample.text() != first.text() || sample.type.big_endian != first.type.big_endian)
         fail(ErrorCode::kData, "{} holds {}", entry.name, sample.text());
-      const ArrayElements values(sample, entry.name);
-      const std::vector<int64_t> strides = sample.strides();
-      if (!sample.fortran_order) to = std::copy(values.at(0), values.at(sample.size()), to);
-      // A sample in Fortran order is converted to C order, element by element.
-      for (int64_t i = 0; sample.fortran_order && i < sample.size(); ++i) {
-        int64_t index = 0;
-        int64_t rest = i;
-        for (int64_t axis = std::ssize(strides) - 1; axis >= 0; --axis) {
-          index += rest % sample.shape[axis] * strides[axis];
-          rest /= sample.shape[axis];
-        }
-        to = std::copy(values.at(index), values.at(index + 1), to);
-      }
+      to = copy_in_c_order(sample, ArrayElements(sample, entry.name), to);
       if (entry.label >= 0) labels->push_back(entry.label);
     } catch (const Error& error) {
       misfits.push_back(error.what());
@@ -149,6 +156,29 @@ void add_stacked_files(std::vector<NamedArray>& arrays, const ImageFiles& files,
   if (!labels->empty()) add("y_", ElementType::from_numpy("<i4"), {}, labels);
 }
 
+/// Gives the splits of `source`, which were stacked from `files`, the groups, sites and attributes of these. Warns if a
+/// group is in both splits.
+void annotate_stacked_samples(const ImageFiles& files, RawSource& source) {
+  // Samples of one group, such as a patient, share a key, so that they stay on one side of the held-out split.
+  source.train.keys = [ungrouped = source.train, entries = files.train] {
+    std::vector<uint64_t> keys = split_keys(ungrouped);
+    for (size_t i = 0; i < keys.size(); ++i)
+      if (entries[i].group != 0) keys[i] = entries[i].group;
+    return keys;
+  };
+  const auto annotations_for = [&](const std::vector<ImageFiles::Entry>& entries) {
+    return annotations_of(files, entries, /*frames=*/std::vector<int64_t>(entries.size(), 1));
+  };
+  source.train.annotations = annotations_for(files.train);
+  std::set<uint64_t> train_groups;
+  for (const ImageFiles::Entry& entry : files.train) train_groups.insert(entry.group);
+  if (!source.test) return;
+  source.test->annotations = annotations_for(files.test);
+  std::set<uint64_t> test_groups;
+  for (const ImageFiles::Entry& entry : files.test) test_groups.insert(entry.group);
+  add_findings(source.train.findings, shared_group_warnings(train_groups, test_groups));
+}
+
 /// Reads a folder with one sample in each .npy file, whose splits and labels are found like those of images.
 RawSource read_sample_files(const fs::path& path, const ReadOptions& options) {
   if (options.has_mask_files() || !options.conditions.empty())
@@ -164,22 +194,7 @@ RawSource read_sample_files(const fs::path& path, const ReadOptions& options) {
   ReadOptions stacked = options;
   stacked.labels = stacked.group_column = stacked.site_column = stacked.attributes = stacked.images = "";
   RawSource source = read_arrays(arrays, path, stacked);
-  // Samples of one group, such as a patient, share a key, so that they stay on one side of the held-out split.
-  source.train.keys = [ungrouped = source.train, entries = files.train] {
-    std::vector<uint64_t> keys = split_keys(ungrouped);
-    for (size_t i = 0; i < keys.size(); ++i)
-      if (entries[i].group != 0) keys[i] = entries[i].group;
-    return keys;
-  };
-  std::set<uint64_t> train_groups;
-  std::set<uint64_t> test_groups;
-  for (RawSplit* split : source.splits()) {
-    const std::vector<ImageFiles::Entry>& entries = split == &source.train ? files.train : files.test;
-    split->annotations = annotations_of(files, entries, std::vector<int64_t>(entries.size(), 1));
-    std::set<uint64_t>& groups = split == &source.train ? train_groups : test_groups;
-    for (const ImageFiles::Entry& entry : entries) groups.insert(entry.group);
-  }
-  add_findings(source.train.findings, shared_group_warnings(train_groups, test_groups));
+  annotate_stacked_samples(files, source);
   source.train.findings.insert(source.train.findings.begin(), {Finding::kLayout, "Each .npy file is one sample."});
   add_findings(source.train.findings, files.findings);
   source.skipped = std::move(files.skipped);
@@ -222,28 +237,40 @@ const RegisterReader kParquet({.kind = "parquet",
                                .read = refuse_parquet,
                                .rank = 60});
 
+/// Lists the arrays of the files in `folder`. Leaves out generated samples that lie beside real ones.
+std::vector<NamedArray> arrays_in_folder(const fs::path& folder, const ReadOptions& options) {
+  const std::vector<fs::path> all = array_files(folder, [](const ArrayName&) { return true; });
+  std::vector<std::string> files(all.begin(), all.end());
+  const bool keeps_generated =
+      options.reads_generated_samples || std::ranges::all_of(array_files(folder, names_images), is_generated);
+  if (!keeps_generated) erase_generated(files);
+  std::vector<NamedArray> arrays;
+  for (const std::string& file : files) add_array_file(arrays, file);
+  return arrays;
+}
+
+/// Lists the arrays of the file `path` and of the files that belong to it.
+std::vector<NamedArray> arrays_with_siblings(const fs::path& path, const ReadOptions& options) {
+  std::vector<NamedArray> arrays = arrays_in_file(path);
+  if (path.extension() == ".safetensors" && fs::exists(test_sibling(path))) {
+    for (NamedArray& array : arrays_in_file(test_sibling(path))) {
+      array.name = "test/" + array.name;
+      arrays.push_back(std::move(array));
+    }
+  } else if (arrays.size() == 1) {  // Its labels and its test split may be in other files.
+    add_sibling_files(arrays, path, options);
+    // The siblings are named after their files, and are matched with this array by name.
+    const bool has_siblings = arrays.size() > 1;
+    if (has_siblings) arrays[0].name = path.stem();
+  }
+  return arrays;
+}
+
 /// Lists the arrays in the folder `path`, or those of the file `path` and of the files that belong to it. If
 /// options.labels names a file, adds its arrays too, and rewrites options.labels to name the array.
 std::vector<NamedArray> list_array_files(const fs::path& path, ReadOptions& options) {
-  std::vector<NamedArray> arrays;
-  if (fs::is_directory(path)) {
-    const std::vector<fs::path> all = array_files(path, [](const ArrayName&) { return true; });
-    std::vector<std::string> files(all.begin(), all.end());
-    if (!options.reads_generated_samples && !std::ranges::all_of(array_files(path, names_images), is_generated))
-      erase_generated(files);
-    for (const std::string& file : files) add_array_file(arrays, file);
-  } else {
-    arrays = arrays_in_file(path);
-    if (path.extension() == ".safetensors" && fs::exists(test_sibling(path))) {
-      for (NamedArray& array : arrays_in_file(test_sibling(path))) {
-        array.name = "test/" + array.name;
-        arrays.push_back(std::move(array));
-      }
-    } else if (arrays.size() == 1) {
-      add_sibling_files(arrays, path, options);
-      if (arrays.size() > 1) arrays[0].name = path.stem();
-    }
-  }
+  std::vector<NamedArray> arrays =
+      fs::is_directory(path) ? arrays_in_folder(path, options) : arrays_with_siblings(path, options);
   options.labels = add_labels_file(arrays, path, options);
   return arrays;
 }

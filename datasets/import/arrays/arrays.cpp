@@ -48,6 +48,11 @@ void prefer_arrays(ArrayList& arrays, const Keep& keep) {
   if (ArrayList kept = arrays_where(arrays, keep); !kept.empty()) arrays = std::move(kept);
 }
 
+/// Returns the split that `name` stands for. A name without a split counts as the training split.
+ArrayName::Split split_or_train(const ArrayName& name) {
+  return name.split == ArrayName::kNone ? ArrayName::kTrain : name.split;
+}
+
 std::string list_arrays(const ArrayList& arrays) {
   std::vector<std::string> texts;
   for (int64_t i = 0; i < std::min(std::ssize(arrays), kMaxListedArrays); ++i) texts.push_back(arrays[i]->text());
@@ -60,10 +65,12 @@ std::string list_arrays(const ArrayList& arrays) {
 /// else in it. Throws Error(kData) unless exactly one remains.
 const NamedArray& choose_samples(const ArrayList& all, const std::string& labels, const std::string& path) {
   ArrayList candidates = arrays_where(all, [&](const NamedArray& array, const ArrayName& name) {
-    return array.name != labels && (all.size() == 1 || name.role == ArrayName::kSamples ||
-                                    (name.role == ArrayName::kUnknown && array.shape.size() > 1));
+    const bool may_be_samples =
+        name.role == ArrayName::kSamples || (name.role == ArrayName::kUnknown && array.shape.size() > 1);
+    return array.name != labels && (all.size() == 1 || may_be_samples);
   });
-  prefer_arrays(candidates, [](const auto&, const ArrayName& name) { return name.split <= ArrayName::kTrain; });
+  prefer_arrays(candidates,
+                [](const auto&, const ArrayName& name) { return split_or_train(name) == ArrayName::kTrain; });
   prefer_arrays(candidates, [](const NamedArray& array, const auto&) { return array.shape.size() > 1; });
   prefer_arrays(candidates, [](const auto&, const ArrayName& name) { return name.role == ArrayName::kSamples; });
   prefer_arrays(candidates, [](const auto&, const ArrayName& name) { return name.rest.empty(); });
@@ -83,9 +90,8 @@ const NamedArray* choose_labels(const ArrayList& all, const NamedArray& samples,
   const ArrayName samples_name(samples.name);
   ArrayList found = arrays_where(all, [&](const NamedArray& array, const ArrayName& name) {
     if (!wanted.empty()) return array.name == wanted;
-    // std::max() makes a name without a split (kNone) count as the training split.
     return &array != &samples && name.role == ArrayName::kLabels &&
-           std::max(name.split, ArrayName::kTrain) == std::max(samples_name.split, ArrayName::kTrain);
+           split_or_train(name) == split_or_train(samples_name);
   });
   prefer_arrays(found, [&](const auto&, const ArrayName& name) { return name.rest == samples_name.rest; });
   if (found.empty() && !wanted.empty())
@@ -101,7 +107,7 @@ const NamedArray* choose_labels(const ArrayList& all, const NamedArray& samples,
 const NamedArray* counterpart(const ArrayList& all, const NamedArray& train, ArrayName::Split split) {
   const ArrayName train_name(train.name);
   const ArrayList found = arrays_where(all, [&](auto&, const ArrayName& name) {
-    return train_name.split <= ArrayName::kTrain && name.split == split && name.word == train_name.word &&
+    return split_or_train(train_name) == ArrayName::kTrain && name.split == split && name.word == train_name.word &&
            name.rest == train_name.rest;
   });
   return found.empty() ? nullptr : found[0];
@@ -195,8 +201,12 @@ std::vector<Window> channel_ranges(const std::vector<ArraySplit>& splits, const 
         for (int64_t i = c * pixels; i < (c + 1) * pixels; ++i) {
           const double value = reader.value(n, i);
           ranges[c] = {std::min(ranges[c].low, value), std::max(ranges[c].high, value)};
-          if (std::abs(value) <= FLT_MAX) continue;
-          ++(std::isnan(value) ? nans : infinities);
+          const bool fits_float32 = std::abs(value) <= FLT_MAX;
+          if (fits_float32) continue;
+          if (std::isnan(value))
+            ++nans;
+          else
+            ++infinities;
           if (first_bad_sample < 0) first_bad_sample = n;
         }
     if (first_bad_sample >= 0)
@@ -283,6 +293,20 @@ void read_as_floats(std::vector<ArraySplit>& splits, const SampleAxes& axes, con
   }
 }
 
+/// Returns up to about kWindowSamples values, from all parts of all samples of `reader`.
+std::vector<float> evenly_spaced_values(const SampleReader& reader) {
+  const int64_t values = reader.count() * reader.size();
+  const int64_t step = values / kWindowSamples + 1;
+  std::vector<float> sample;
+  for (int64_t i = 0; i < values; i += step) {
+    // Without this jitter, a step that is a multiple of the width would always hit the same column.
+    constexpr int64_t kPrime = 7919;
+    const int64_t at = i + std::ssize(sample) * kPrime % step;
+    if (at < values) sample.push_back(static_cast<float>(reader.value(at / reader.size(), at % reader.size())));
+  }
+  return sample;
+}
+
 /// Chooses the range of integer values that is mapped to 0..255, and explains the choice in `findings`. In order of
 /// preference, it is the range of a one-byte type, --window, 0..255 if all values fit, or percentiles of the values.
 Window pixel_window(std::vector<ArraySplit>& splits, const std::string& path, const ReadOptions& options,
@@ -299,19 +323,10 @@ Window pixel_window(std::vector<ArraySplit>& splits, const std::string& path, co
   if (const Window* window = options.fixed_window()) return reported(*window, "--window");
   if (lies_within(overall_range(channel_ranges(splits, path)), {0, 255}))
     return reported({0, 255}, "there are no others");
-  const SampleReader& train = *splits[0].reader;
-  const int64_t values = train.count() * train.size();
-  const int64_t step = values / kWindowSamples + 1;
-  std::vector<float> sample;
-  for (int64_t i = 0; i < values; i += step) {
-    // Without this jitter, a step that is a multiple of the width would always hit the same column.
-    constexpr int64_t kPrime = 7919;
-    const int64_t at = i + std::ssize(sample) * kPrime % step;
-    if (at < values) sample.push_back(static_cast<float>(train.value(at / train.size(), at % train.size())));
-  }
   const double levels = std::ldexp(1, 8 * static_cast<int>(type.bytes));
   const double lowest = type.kind == ElementType::kSigned ? -levels / 2 : 0;
-  return percentile_window(std::move(sample), {lowest, lowest + levels - 1}, options, path, findings,
+  const Window type_range{lowest, lowest + levels - 1};
+  return percentile_window(evenly_spaced_values(*splits[0].reader), type_range, options, path, findings,
                            splits[0].raw.pixel_info);
 }
 
@@ -334,36 +349,33 @@ void read_as_pixels(std::vector<ArraySplit>& splits, const std::string& path, co
   }
 }
 
-/// Examines a subsample of each split, and records the range of its values. Warns if the training and test splits
-/// differ in that range, or if many samples use so little of the window that they would look uniform.
-void survey_values(std::vector<ArraySplit>& splits, const SampleAxes& axes, const ReadOptions& options,
-                   Findings& findings) {
-  constexpr int64_t kSamples = 256;     // roughly how many samples of a split are examined, at an odd step
+/// Returns the range of values of each of some samples of `reader`, estimated from some of their values.
+std::vector<Window> ranges_of_some_samples(const SampleReader& reader) {
+  constexpr int64_t kSamples = 256;     // roughly how many samples are examined
   constexpr int64_t kValues = 1 << 14;  // likewise, how many values of a sample
-  const ElementType& type = splits[0].samples->type;
-  const auto sample_ranges = [](const SampleReader& reader) {
-    std::vector<Window> ranges;
-    for (int64_t n = 0; n < reader.count(); n += reader.count() / kSamples | 1) {
-      Window& range = ranges.emplace_back(Window{INFINITY, -INFINITY});
-      for (int64_t i = 0; i < reader.size(); i += reader.size() / kValues | 1)
-        range = {std::min(range.low, reader.value(n, i)), std::max(range.high, reader.value(n, i))};
-    }
-    return ranges;
-  };
-  const std::vector<Window> ranges = sample_ranges(*splits[0].reader);
-  const Window overall = overall_range(ranges);
-  if (type.bytes > 1) splits[0].raw.pixel_info.values = rounded_range(overall);
-  if (splits.size() > 1)
-    for (const std::string& difference : pixel_differences(
-             {.values = rounded_range(overall)}, "the training split",
-             {.values = rounded_range(overall_range(sample_ranges(*splits[1].reader)))}, "its test split"))
-      findings.push_back({Finding::kDoubtfulPixels, difference});
-  if (type.kind == ElementType::kBool || !(axes.is_image() || options.fixed_window())) return;
-  const Window window = splits[0].raw.is_float() ? overall_range(splits[0].raw.windows)
-                                                 : splits[0].raw.pixel_info.window.value_or(byte_range({}));
+  // An odd step is at least 1, and does not keep to one column of an image whose width is a power of two.
+  const int64_t sample_step = (reader.count() / kSamples) | 1;
+  const int64_t value_step = (reader.size() / kValues) | 1;
+  std::vector<Window> ranges;
+  for (int64_t n = 0; n < reader.count(); n += sample_step) {
+    Window& range = ranges.emplace_back(Window{INFINITY, -INFINITY});
+    for (int64_t i = 0; i < reader.size(); i += value_step)
+      range = {std::min(range.low, reader.value(n, i)), std::max(range.high, reader.value(n, i))};
+  }
+  return ranges;
+}
+
+/// Warns if the samples of `train`, some of which have these `ranges`, use so little of the window that they would look
+/// uniform. That must hold for a fifth of the images, or for all points together.
+void warn_about_narrow_samples(const RawSplit& train, const std::vector<Window>& ranges, const SampleAxes& axes,
+                               Findings& findings) {
+  const Window window =
+      train.is_float() ? overall_range(train.windows) : train.pixel_info.window.value_or(Window{0, 255});
   const auto narrow_samples =
       std::ranges::count_if(ranges, [&](const Window& range) { return uses_little_of(range, window); });
-  if (axes.is_image() ? 5 * narrow_samples >= std::ssize(ranges) : uses_little_of(overall, window))
+  const bool are_too_narrow =
+      axes.is_image() ? 5 * narrow_samples >= std::ssize(ranges) : uses_little_of(overall_range(ranges), window);
+  if (are_too_narrow)
     findings.push_back(
         {Finding::kDoubtfulPixels,
          fmt::format(
@@ -372,10 +384,44 @@ void survey_values(std::vector<ArraySplit>& splits, const SampleAxes& axes, cons
              narrow_samples, ranges.size(), window.low, window.high)});
 }
 
+/// Examines a subsample of each split, and records the range of its values. Warns if the training and test splits
+/// differ in that range, or if many samples use so little of the window that they would look uniform.
+void survey_values(std::vector<ArraySplit>& splits, const SampleAxes& axes, const ReadOptions& options,
+                   Findings& findings) {
+  ArraySplit& train = splits[0];
+  const ElementType& type = train.samples->type;
+  const std::vector<Window> train_ranges = ranges_of_some_samples(*train.reader);
+  const auto train_values = rounded_range(overall_range(train_ranges));
+  if (type.bytes > 1) train.raw.pixel_info.values = train_values;
+  const bool has_test_split = splits.size() > 1;
+  if (has_test_split) {
+    const auto test_values = rounded_range(overall_range(ranges_of_some_samples(*splits[1].reader)));
+    for (const std::string& difference :
+         pixel_differences({.values = train_values}, "the training split", {.values = test_values}, "its test split"))
+      findings.push_back({Finding::kDoubtfulPixels, difference});
+  }
+  // Booleans always fill their window, and so do points, unless the user has chosen it.
+  const bool window_may_misfit = type.kind != ElementType::kBool && (axes.is_image() || options.fixed_window());
+  if (window_may_misfit) warn_about_narrow_samples(train.raw, train_ranges, axes, findings);
+}
+
 // ---- Labels ---------------------------------------------------------------------------------------------------------
 
 /// Holds a label as it is in the array: a number, or a string with the number 0.
 using ArrayLabel = std::pair<int64_t, std::string>;
+
+/// Returns the position of the 1 among `columns` numbers of `elements`, which begin at `first` and are `stride` apart.
+/// Returns nullopt unless they are one-hot.
+std::optional<int64_t> one_hot_column(const ArrayElements& elements, int64_t first, int64_t stride, int64_t columns) {
+  std::optional<int64_t> hot;
+  for (int64_t k = 0; k < columns; ++k) {
+    const double value = elements.number(first + k * stride);
+    if (value == 0) continue;
+    if (value != 1 || hot) return std::nullopt;
+    hot = k;
+  }
+  return hot;
+}
 
 /// Reads labels [count], [count, 1], one-hot labels [count, classes], or one `column` of [count, columns].
 std::vector<ArrayLabel> read_array_labels(const NamedArray& array, int64_t count, std::optional<int64_t> column,
@@ -387,34 +433,27 @@ std::vector<ArrayLabel> read_array_labels(const NamedArray& array, int64_t count
          "expected {} labels, one for each sample, found {} in {}; choose others with --labels NAME, or --labels none",
          count, array.text(), path);
   const int64_t columns = is_flat ? 1 : array.shape[1];
-  const std::vector<int64_t> strides = is_flat ? std::vector<int64_t>{1, 0} : array.strides();
+  const int64_t row_stride = is_flat ? 1 : array.strides()[0];
+  const int64_t column_stride = is_flat ? 0 : array.strides()[1];
   if (column && *column >= columns)
     fail(ErrorCode::kData, "expected a column below {} of {} in {}, got {}", columns, array.text(), path, *column);
+  const bool must_be_one_hot = !is_flat && !column;
   std::vector<ArrayLabel> labels;
   for (int64_t n = 0; n < count; ++n) {
-    const auto at = [&](int64_t k) { return n * strides[0] + k * strides[1]; };
-    if (!is_flat && !column) {  // Without a chosen column, a matrix must be one-hot.
-      int64_t ones = 0;
-      int64_t zeros = 0;
-      int64_t hot_column = 0;
-      for (int64_t k = 0; k < columns && array.type.is_number(); ++k) {
-        const double value = elements.number(at(k));
-        if (value == 0) ++zeros;
-        if (value == 1) {
-          ++ones;
-          hot_column = k;
-        }
-      }
-      if (ones != 1 || zeros != columns - 1)
+    const int64_t at = n * row_stride + column.value_or(0) * column_stride;
+    if (must_be_one_hot) {
+      const std::optional<int64_t> hot_column =
+          array.type.is_number() ? one_hot_column(elements, at, column_stride, columns) : std::nullopt;
+      if (!hot_column)
         fail(ErrorCode::kData,
              "expected one class for each sample, but row {} of {} in {} is not one-hot; "
              "choose a column with --labels {}:0 to {}:{}, or pass --labels none",
              n, array.text(), path, shell_quote(array.name), shell_quote(array.name), columns - 1);
-      labels.emplace_back(hot_column, "");
+      labels.emplace_back(*hot_column, "");
     } else if (array.type.is_string()) {
-      labels.emplace_back(0, normalized_name(elements.string(at(column.value_or(0)))));
+      labels.emplace_back(0, normalized_name(elements.string(at)));
     } else {
-      const double value = elements.number(at(column.value_or(0)));
+      const double value = elements.number(at);
       if (value != std::floor(value) || std::abs(value) > 0x1p53)
         fail(ErrorCode::kData,
              "expected integers or strings as labels, found {} for sample {} in {} of {}; choose others with --labels "
@@ -492,7 +531,8 @@ void assign_labels(std::vector<ArraySplit>& splits, const NamedArray* names, con
       fail(ErrorCode::kData, "expected labels of one type, found {} in {}",
            list_arrays({splits[0].labels, split.labels}), path);
     labels.back() = read_array_labels(*split.labels, split.raw.count, column, path);
-    if (test_names && &split != &splits[0]) renumber(labels.back(), *test_names, *names, path);
+    const bool is_test = &split != &splits[0];
+    if (is_test && test_names) renumber(labels.back(), *test_names, *names, path);
     for (const ArrayLabel& label : labels.back()) classes.emplace(label, 0);
   }
   const std::vector<std::string> class_names =
@@ -511,11 +551,13 @@ void assign_labels(std::vector<ArraySplit>& splits, const NamedArray* names, con
 const NamedArray* choose_annotation(const ArrayList& all, const NamedArray& samples, ArrayName::Role role,
                                     const std::string& wanted, const char* flag, const std::string& path) {
   if (wanted == "none" || wanted == "last-channel") return nullptr;
-  const ArrayName::Split split = std::max(ArrayName(samples.name).split, ArrayName::kTrain);
+  const ArrayName::Split split = split_or_train(ArrayName(samples.name));
   const ArrayList found = arrays_where(all, [&](const NamedArray& array, const ArrayName& name) {
     if (!wanted.empty()) return array.name == wanted;
-    return &array != &samples && name.role == role && std::max(name.split, ArrayName::kTrain) == split &&
-           (role != ArrayName::kGroups || name.rest.empty() || name.rest == "id" || name.rest == "ids");
+    // "patient" and "patient_id" name groups, but "patient_age" does not.
+    const bool is_other_property =
+        role == ArrayName::kGroups && !name.rest.empty() && name.rest != "id" && name.rest != "ids";
+    return &array != &samples && name.role == role && split_or_train(name) == split && !is_other_property;
   });
   if (found.size() > 1 || (found.empty() && !wanted.empty()))
     fail(ErrorCode::kData, "expected one array for {} {} in {}, found {}; choose one with {} NAME", flag, wanted, path,
@@ -546,84 +588,111 @@ struct ChosenArrays {
   SampleAxes axes;  ///< of `samples`
 };
 
+/// Returns `arrays` without the latent vectors and their labels, which `agon sample` writes beside its samples.
+ArrayList without_latents(const std::vector<NamedArray>& arrays) {
+  ArrayList kept;
+  for (const NamedArray& array : arrays) {
+    const size_t rank = array.shape.size();
+    const bool is_latent = (array.name == "latents" && rank == 2) || (array.name == "latent_labels" && rank == 1);
+    if (arrays.size() == 1 || !is_latent) kept.push_back(&array);
+  }
+  return kept;
+}
+
+/// Returns the first array of strings among `all` whose name suggests the `role`, or null.
+const NamedArray* first_array_of_names(const ArrayList& all, ArrayName::Role role) {
+  for (const NamedArray* array : all)
+    if (array->type.is_string() && ArrayName(array->name).role == role) return array;
+  return nullptr;
+}
+
+/// Returns the arrays that options.attributes lists or, if it is empty, the one that is named like attributes.
+ArrayList choose_attribute_arrays(const ArrayList& all, const NamedArray& samples, const std::string& path,
+                                  const ReadOptions& options) {
+  ArrayList attributes;
+  // The comma turns an empty option into one empty name, for which choose_annotation() goes by the role.
+  for (const std::string& name : split_list(options.attributes + ","))
+    if (const NamedArray* array = choose_annotation(all, samples, ArrayName::kAttributes, name, "--attributes", path))
+      attributes.push_back(array);
+  return attributes;
+}
+
 /// Decides which of `arrays` hold the samples, labels, class names, masks, groups and attributes of the training split,
 /// by their names, types and shapes. Throws Error(kData), naming `path`, if that is ambiguous.
 ChosenArrays choose_arrays(const std::vector<NamedArray>& arrays, const std::string& path, const ReadOptions& options) {
   ChosenArrays chosen;
   auto& [all, samples, labels, column, class_names, masks, groups, attributes, axes] = chosen;
-  for (const NamedArray& array : arrays) {
-    // Skip the latent vectors and their labels, which `agon sample` writes beside its samples.
-    const size_t rank = array.shape.size();
-    const bool is_latent = (array.name == "latents" && rank == 2) || (array.name == "latent_labels" && rank == 1);
-    if (arrays.size() == 1 || !is_latent) all.push_back(&array);
-  }
+  all = without_latents(arrays);
   std::string label_name;
   std::tie(label_name, column) = split_column(options.labels);
   samples = &choose_samples(all, label_name, path);
   labels = choose_labels(all, *samples, label_name, path);
   masks = choose_annotation(all, *samples, ArrayName::kMasks, options.masks, "--masks", path);
   groups = choose_annotation(all, *samples, ArrayName::kGroups, options.group_column, "--group-column", path);
-  for (const std::string& name : split_list(options.attributes + ","))
-    if (const NamedArray* attribute =
-            choose_annotation(all, *samples, ArrayName::kAttributes, name, "--attributes", path))
-      attributes.push_back(attribute);
+  attributes = choose_attribute_arrays(all, *samples, path, options);
+
   // Segmentation and regression sets call their targets labels, too.
-  if (labels && !masks && labels->shape.size() > 2 && labels->size() > labels->shape[0])
-    masks = std::exchange(labels, nullptr);
+  const bool labels_are_images = labels && labels->shape.size() > 2 && labels->size() > labels->shape[0];
+  if (labels_are_images && !masks) masks = std::exchange(labels, nullptr);
   if (labels && std::ranges::count(attributes, labels) > 0) labels = nullptr;
   if (options.masks == "none") masks = nullptr;
-  for (const NamedArray* array : all)
-    // Integer labels may come with an array of class names. The first such array counts.
-    if (!class_names && labels && labels->type.is_number() && !column && array->type.is_string() &&
-        ArrayName(array->name).role == ArrayName::kClassNames)
-      class_names = array;
+  const bool labels_may_index_names = labels && labels->type.is_number() && !column;
+  if (labels_may_index_names) class_names = first_array_of_names(all, ArrayName::kClassNames);
+
   if (!samples->type.is_number())
     fail(ErrorCode::kData,
          "expected samples of real numbers, found {} in {}; save one plain array, with numpy.stack() or astype(). "
          "Pickled objects are never loaded, because that could run code",
          samples->text(), path);
   axes = interpret_axes(*samples, path);
-  if (axes.height == 1 && (axes.width > 1 || axes.channels != 2)) fail_no_images(*samples, path);
+  const bool are_2d_points = axes.channels == 2 && axes.width <= 1;
+  if (axes.height == 1 && !are_2d_points) fail_no_images(*samples, path);
   return chosen;
+}
+
+/// Adds findings that name the arrays of the masks, attributes and groups.
+void note_annotation_arrays(const ChosenArrays& chosen, Findings& findings) {
+  if (chosen.masks) findings.push_back({Finding::kLayout, fmt::format("The masks are {}.", chosen.masks->text())});
+  if (!chosen.attributes.empty())
+    findings.push_back({Finding::kLayout, fmt::format("The attributes are {}.", list_arrays(chosen.attributes))});
+  if (chosen.groups)
+    findings.push_back({Finding::kLayout,
+                        fmt::format("The groups {} stay on one side of the held-out split.", chosen.groups->text())});
+}
+
+/// Returns the array that is for `split` what `train_array` is for the training split; null if either is missing.
+const NamedArray* array_for_split(const ChosenArrays& chosen, const NamedArray* train_array, const ArraySplit& split) {
+  const bool is_train = split.samples == chosen.samples;
+  if (!train_array || is_train) return train_array;
+  return counterpart(chosen.all, *train_array, ArrayName(split.samples->name).split);
 }
 
 /// Reads the masks, groups, attributes and soft labels of the `splits`, and adds their arrays to `used`.
 void read_array_annotations(const ChosenArrays& chosen, std::vector<ArraySplit>& splits, MaskDecoder& decoder,
-                            const std::string& path, const ReadOptions& options, ArrayList& used, Findings& findings) {
-  const ArrayList& all = chosen.all;
-  const ArrayList& attributes = chosen.attributes;
-  const NamedArray& samples = *chosen.samples;
-  const NamedArray* labels = splits[0].labels;
-  const NamedArray* masks = chosen.masks;
-  const NamedArray* groups = chosen.groups;
-  const auto attribute_names = std::ranges::find_if(all, [&](const NamedArray* array) {
-    return ArrayName(array->name).role == ArrayName::kAttributeNames && array->type.is_string() && !attributes.empty();
-  });
-  const NamedArray* const names = used.emplace_back(attribute_names == all.end() ? nullptr : *attribute_names);
+                            const std::string& path, const ReadOptions& options, ArrayList& used) {
+  const NamedArray* const attribute_names =
+      chosen.attributes.empty() ? nullptr : first_array_of_names(chosen.all, ArrayName::kAttributeNames);
+  used.push_back(attribute_names);
   for (ArraySplit& split : splits) {
-    // Returns this split's version of an array of the training split, or null, and marks that version as used.
-    const auto use_for_split = [&](const NamedArray* array) {
-      const bool is_train = split.samples == &samples;
-      return used.emplace_back(!array || is_train ? array
-                                                  : counterpart(all, *array, ArrayName(split.samples->name).split));
-    };
-    if (const NamedArray* array = use_for_split(masks)) read_masks(*array, decoder, split.raw, path);
-    if (const NamedArray* array = use_for_split(groups)) read_groups(*array, split.raw, path);
-    ArrayList columns;
-    std::ranges::transform(attributes, std::back_inserter(columns), use_for_split);
-    if (std::ranges::count(columns, nullptr) == 0)
-      read_attributes(columns, names, /*are_named=*/!options.attributes.empty(), split.raw, path);
+    const NamedArray* const masks = array_for_split(chosen, chosen.masks, split);
+    const NamedArray* const groups = array_for_split(chosen, chosen.groups, split);
+    ArrayList attributes;
+    for (const NamedArray* array : chosen.attributes) attributes.push_back(array_for_split(chosen, array, split));
+    used.insert(used.end(), {masks, groups});
+    used.insert(used.end(), attributes.begin(), attributes.end());
+
+    if (masks) read_masks(*masks, decoder, split.raw, path);
+    if (groups) read_groups(*groups, split.raw, path);
+    const bool has_all_attributes = std::ranges::count(attributes, nullptr) == 0;
+    if (has_all_attributes)
+      read_attributes(attributes, attribute_names, /*are_named=*/!options.attributes.empty(), split.raw, path);
   }
-  for (const NamedArray* array : all)
-    if (array->name == "soft_labels" && labels && std::ranges::count(used, array) == 0 &&
-        read_soft_labels(*array, splits[0].raw, path))
-      used.push_back(array);
-  if (masks) findings.push_back({Finding::kLayout, fmt::format("The masks are {}.", masks->text())});
-  if (!attributes.empty())
-    findings.push_back({Finding::kLayout, fmt::format("The attributes are {}.", list_arrays(attributes))});
-  if (groups)
-    findings.push_back(
-        {Finding::kLayout, fmt::format("The groups {} stay on one side of the held-out split.", groups->text())});
+  ArraySplit& train = splits[0];
+  for (const NamedArray* array : chosen.all) {
+    const bool may_be_soft_labels =
+        train.labels && array->name == "soft_labels" && std::ranges::count(used, array) == 0;
+    if (may_be_soft_labels && read_soft_labels(*array, train.raw, path)) used.push_back(array);
+  }
 }
 
 /// Returns true for the array that options.conditions names, or one such as "conditions" or "test_conditions".
@@ -740,7 +809,7 @@ RawSource read_arrays(const std::vector<NamedArray>& arrays, const std::string& 
   Findings findings{{Finding::kLayout, fmt::format("The array {} is read as {}{}.", samples.text(), axes.names,
                                                    axes.hint.empty() ? "" : " by assumption; " + axes.hint)}};
   if (labels) findings.push_back({Finding::kLayout, fmt::format("The labels are {}.", labels->text())});
-  ArrayList used;
+  ArrayList used;  // The user is told about all others.
   for (ArraySplit& split : splits) {
     open_array_split(split, chosen, path, findings);
     used.insert(used.end(), {split.samples, split.labels});
@@ -758,7 +827,8 @@ RawSource read_arrays(const std::vector<NamedArray>& arrays, const std::string& 
   }
 
   MaskDecoder decoder(options);
-  read_array_annotations(chosen, splits, decoder, path, options, used, findings);
+  read_array_annotations(chosen, splits, decoder, path, options, used);
+  note_annotation_arrays(chosen, findings);
   const bool may_hide_mask = holds_pixels && !chosen.masks && options.masks.empty() && axes.channels > 1;
   if (may_hide_mask) warn_about_mask_channel(*splits[0].reader, axes, findings);
 

@@ -13,8 +13,13 @@ namespace {
 
 namespace fs = std::filesystem;
 
-/// Maps the index of an image to the values of its row in a table, and to that row's number.
-using Rows = std::map<int32_t, std::pair<IndexRow, int64_t>>;
+/// Holds what a table says about an image.
+struct MatchedRow {
+  IndexRow values;
+  int64_t number;  ///< of the row in its table, for messages
+};
+/// Maps the index of an image to its row in a table.
+using Rows = std::map<int32_t, MatchedRow>;
 
 /// Names a table to read.
 struct TableRequest {
@@ -38,74 +43,109 @@ std::vector<TableRequest> tables_named(const std::string& file, const std::strin
   return tables;
 }
 
-/// Returns the tables that --labels and --attributes name. If they name none, returns the dataset's own candidates,
-/// shallowest first: dataset.json, and other tables if `options` name any column.
-std::vector<TableRequest> requested_tables(const ReadOptions& options, const Index& index) {
-  constexpr size_t kMaxSearched = 16;  // There may be one table per image.
-  std::vector<TableRequest> tables;
-  const auto add = [&](const std::string& file, const std::string& label) {
-    const std::vector<TableRequest> found = tables_named(file, label, index);
-    if (found.empty())
-      fail(ErrorCode::kData, "there is no file {} in the current folder or in {}", file, index.tree.name);
-    for (const TableRequest& table : found)
-      if (std::ranges::count(tables, table.path, &TableRequest::path) == 0) tables.push_back(table);
-  };
-  const bool has_labels = index.has(&IndexRow::label);
-  std::string column = has_labels ? "none" : "";
-  for (const std::string& part : split_list(options.labels, '|')) {
-    const std::string file = part.substr(0, part.rfind(':'));
-    const bool has_column = file != part;  // `part` is FILE:COLUMN, FILE or COLUMN.
-    const bool is_file = is_table_name(file) || file.ends_with(".json") || file.ends_with(".txt") || has_column;
-    if (!is_file && tables_named(file, "", index).empty())
-      column = part;
-    else if (has_column)
-      add(file, part.substr(file.size() + 1));
-    else
-      add(file, has_labels ? "none" : "");
-  }
-  if (const size_t colon = options.attributes.rfind(':'); colon != std::string::npos)
-    add(options.attributes.substr(0, colon), tables.empty() ? column : "none");
-  if (!tables.empty()) return tables;
+/// Appends to `tables` those that `file` refers to, with the label column `label`, unless they are listed already.
+/// Throws Error(kData) if it refers to none.
+void add_named_tables(const std::string& file, const std::string& label, const Index& index,
+                      std::vector<TableRequest>& tables) {
+  const std::vector<TableRequest> found = tables_named(file, label, index);
+  if (found.empty())
+    fail(ErrorCode::kData, "there is no file {} in the current folder or in {}", file, index.tree.name);
+  for (const TableRequest& table : found)
+    if (std::ranges::count(tables, table.path, &TableRequest::path) == 0) tables.push_back(table);
+}
 
+/// Returns the dataset's own candidates for a table with the label column `label`, shallowest first: dataset.json, and
+/// other tables if `options` name any column.
+std::vector<TableRequest> candidate_tables(const std::string& label, const ReadOptions& options, const Index& index) {
+  constexpr size_t kMaxSearched = 16;  // There may be one table per image.
   const bool names_columns =
       !(options.labels + options.group_column + options.site_column + options.attributes).empty();
-  for (const std::string& path : index.other_files)
-    if (base_name(path) == "dataset.json" || (names_columns && is_table_name(path) && !mentions(path, {"submission"})))
-      tables.push_back({.path = path, .label = column, .is_named = false});
+  std::vector<TableRequest> tables;
+  for (const std::string& path : index.other_files) {
+    // The sample submission of a competition names the images too, but with made-up labels.
+    const bool may_have_columns = names_columns && is_table_name(path) && !mentions(path, {"submission"});
+    if (base_name(path) == "dataset.json" || may_have_columns)
+      tables.push_back({.path = path, .label = label, .is_named = false});
+  }
   std::ranges::stable_sort(tables, {}, [](const TableRequest& table) { return std::ranges::count(table.path, '/'); });
   tables.resize(std::min(tables.size(), kMaxSearched));
   return tables;
 }
 
+/// Returns the tables that --labels and --attributes name, or else the dataset's own candidates.
+std::vector<TableRequest> requested_tables(const ReadOptions& options, const Index& index) {
+  // If the paths have given labels, a table replaces them only with a column that the user names.
+  const std::string default_label = index.has(&IndexRow::label) ? "none" : "";
+  std::string label_of_any_table = default_label;
+  std::vector<TableRequest> tables;
+  for (const std::string& part : split_list(options.labels, '|')) {  // Each is FILE:COLUMN, FILE or COLUMN.
+    const size_t colon = part.rfind(':');
+    const bool is_named_like_table = is_table_name(part) || part.ends_with(".json") || part.ends_with(".txt");
+    if (colon != std::string::npos)
+      add_named_tables(part.substr(0, colon), part.substr(colon + 1), index, tables);
+    else if (is_named_like_table || !tables_named(part, "", index).empty())
+      add_named_tables(part, default_label, index, tables);
+    else
+      label_of_any_table = part;
+  }
+  if (const size_t colon = options.attributes.rfind(':'); colon != std::string::npos) {
+    // The table of the attributes gives the labels too, unless --labels has named one.
+    const std::string label = tables.empty() ? label_of_any_table : "none";
+    add_named_tables(options.attributes.substr(0, colon), label, index, tables);
+  }
+  if (tables.empty()) return candidate_tables(label_of_any_table, options, index);
+  return tables;
+}
+
+/// Says which column of a table identifies the images.
+struct KeyColumn {
+  size_t index = 0;
+  bool names_folders = false;  ///< its cells name folders of images, and not files
+};
+
+/// Returns the number of distinct files or folders that the cells of the column `key` name.
+size_t count_distinct_matches(const Table& table, KeyColumn key, const FileFinder& finder) {
+  std::set<std::string_view> cells_seen;
+  std::set<int32_t> matches;
+  for (const std::vector<std::string>& row : table.rows) {
+    const std::string& cell = row[key.index];
+    if (!cells_seen.insert(cell).second) continue;
+    const FileFinder::Found found = key.names_folders ? finder.folder(cell) : finder.files(cell);
+    if (!found.empty()) matches.insert(found.front());
+  }
+  return matches.size();
+}
+
+/// Returns how much a match in the column `key` counts. Files may be numbered like the rows or the patients, so several
+/// columns may match equally well, and their names must decide.
+size_t weight_of_matches(const Table& table, KeyColumn key) {
+  constexpr size_t kUnnamed = 4, kNamed = 16, kFileBonus = 4, kIdBonus = 2, kNotFolderBonus = 1;
+  if (table.is_unnamed(key.index)) return kUnnamed;  // It probably numbers the rows, as pandas does.
+  const std::string name = ascii_lower(table.columns[key.index]);
+  const auto has = [&](const char* word) { return name.find(word) != std::string::npos; };
+  size_t weight = kNamed;
+  if (has("file") || has("image") || has("img") || has("path")) weight += kFileBonus;
+  if (has("id")) weight += kIdBonus;
+  if (!key.names_folders) weight += kNotFolderBonus;
+  return weight;
+}
+
 /// Finds the column of `table` that identifies the images: the one whose cells name the most distinct image files or
-/// folders, other than the column `label`. Sets `by_folder` if they name folders. Returns nothing if no column does.
-std::optional<size_t> key_column(const Table& table, const FileFinder& finder, const std::string& label,
-                                 bool& by_folder) {
-  std::optional<size_t> key;
-  size_t best = 0;
-  for (const bool folders : {false, true})
+/// folders, other than the column `label`. Returns nothing if no column does.
+std::optional<KeyColumn> key_column(const Table& table, const FileFinder& finder, const std::string& label) {
+  std::optional<KeyColumn> best;
+  size_t best_score = 0;
+  for (const bool names_folders : {false, true})
     for (size_t column = 0; column < table.columns.size(); ++column) {
       if (!label.empty() && column == table.find({label})) continue;
-      std::set<std::string_view> cells;
-      std::set<int32_t> distinct;
-      for (const std::vector<std::string>& row : table.rows)
-        if (cells.insert(row[column]).second)
-          if (const auto found = folders ? finder.folder(row[column]) : finder.files(row[column]); !found.empty())
-            distinct.insert(found.front());
-      // Files may be numbered like the rows or the patients, so the column's name counts too.
-      const auto has = [name = ascii_lower(table.columns[column])](const char* word) {
-        return name.find(word) != name.npos;
-      };
-      const bool mentions_files = has("file") || has("image") || has("img") || has("path");
-      const size_t weight = 16 + (mentions_files ? 4 : 0) + (has("id") ? 2 : 0) + (folders ? 0 : 1);
-      const size_t score = distinct.size() * (table.is_unnamed(column) ? 4 : weight);
-      if (score > best) {
-        best = score;
-        key = column;
-        by_folder = folders;
+      const KeyColumn candidate{column, names_folders};
+      const size_t score = count_distinct_matches(table, candidate, finder) * weight_of_matches(table, candidate);
+      if (score > best_score) {
+        best_score = score;
+        best = candidate;
       }
     }
-  return key;
+  return best;
 }
 
 /// Returns the images that a `cell` of the table at `path` names, by its whole text or else by its first word. If that
@@ -154,7 +194,7 @@ void note_unread_split_columns(const Table& table, const Rows& rows, Index& inde
   for (const std::string& name : table.columns) {
     const bool names_splits = is_among(name_key(name), {"split", "partition", "subset", "set"}) ||
                               (!split_word(name).empty() && name_key(name).starts_with("is"));
-    const auto lacks_split = [](const auto& entry) { return entry.second.first.split.empty(); };
+    const auto lacks_split = [](const auto& entry) { return entry.second.values.split.empty(); };
     if (names_splits && !index.has(&IndexRow::split) && std::ranges::all_of(rows, lacks_split))
       index.findings.push_back({Finding::kUnreadTable,
                                 "a column seems to define splits, but its values are not train, val and test",
@@ -170,10 +210,9 @@ Rows match_table(Table& table, const TableRequest& request, const ReadOptions& o
   const std::string path = request.is_in_tree ? request.path : "";
   const FileFinder finder(images, path);
   number_columns_if_headerless(table, finder);
-  bool by_folder = false;
-  const std::optional<size_t> key = key_column(table, finder, request.label, by_folder);
+  const std::optional<KeyColumn> key = key_column(table, finder, request.label);
   if (!key) fail(ErrorCode::kData, "expected a column in {} that names the images, such as {}", table.name, images[0]);
-  const TableColumns columns(table, {*key}, request.label, options, /*is_index=*/false);
+  const TableColumns columns(table, {key->index}, request.label, options, /*is_index=*/false);
   const std::string split_in_table_name = split_word(fs::path(table.name).stem().string());
 
   Rows rows;
@@ -181,17 +220,20 @@ Rows match_table(Table& table, const TableRequest& request, const ReadOptions& o
   for (size_t i = 0; i < table.rows.size(); ++i) {
     IndexRow row = read_row_or_doubt(table, columns, i);
     if (!columns.split) row.split = split_in_table_name;
-    const std::string& cell = table.rows[i][*key];
-    const FileFinder::Found found = by_folder ? finder.folder(cell) : images_in_cell(cell, finder, path, images);
-    if (found.size() > 1 && !by_folder)
+    const std::string& cell = table.rows[i][key->index];
+    const FileFinder::Found found =
+        key->names_folders ? finder.folder(cell) : images_in_cell(cell, finder, path, images);
+    const bool is_ambiguous = found.size() > 1 && !key->names_folders;
+    if (is_ambiguous)
       row = {.doubt =
                  fmt::format("{} in {} may be {} or {}", cell, table.place(i), images[found[0]], images[found[1]])};
     if (found.empty()) unmatched.push_back(fmt::format("{} lists {}, which is not an image", table.place(i), cell));
     for (const int32_t image : found) {
-      const auto [known, is_new] = rows.try_emplace(image, row, table.numbers[i]);
-      if (is_new || known->second.first == row) continue;
-      known->second.first = {
-          .doubt = fmt::format("{} has two rows, row {} and {}", images[image], known->second.second, table.place(i))};
+      const auto [entry, is_new] = rows.try_emplace(image, MatchedRow{row, table.numbers[i]});
+      MatchedRow& first = entry->second;
+      if (is_new || first.values == row) continue;
+      first.values = {.doubt =
+                          fmt::format("{} has two rows, row {} and {}", images[image], first.number, table.place(i))};
     }
   }
   add_findings(index.findings, columns.findings);
@@ -277,8 +319,8 @@ void merge_label_table(const TableRequest& request, bool is_one_of_several, cons
   const ReadOptions table_options =
       is_one_of_several && is_split_list(request.path) ? without_missing_columns(options, table) : options;
   for (auto& [image, row] : match_table(table, request, table_options, images, index))
-    if (const auto [known, is_new] = rows.try_emplace(image, row.first); !is_new)
-      merge_row(known->second, std::move(row.first), images[image]);
+    if (const auto [known, is_new] = rows.try_emplace(image, row.values); !is_new)
+      merge_row(known->second, std::move(row.values), images[image]);
   if (!table.class_names.empty()) index.class_names.clear();
   for (const std::string& name : table.class_names) index.class_names.push_back(normalized_name(name));
 }

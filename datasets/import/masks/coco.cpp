@@ -197,17 +197,21 @@ struct File {
 /// Returns the pixel value of each category in `files`, by name. That is the category's ID if IDs and names correspond
 /// one to one and all IDs are from 1 to 254. Otherwise the categories are numbered from 1 in the order of their names.
 std::map<std::string, int> number_categories(const std::map<std::string, File>& files) {
-  std::set<std::pair<double, std::string>> pairs;
-  std::set<double> ids;
+  constexpr int kUnusableId = 0;
   std::map<std::string, int> values;
+  std::set<int> ids;
+  std::set<std::pair<int, std::string>> named_ids;
   for (const auto& [path, file] : files)
-    for (const auto& [name, id] : file.categories) {
-      values[name] = id >= 1 && id < kIgnoredPixel ? static_cast<int>(id) : 0;
-      pairs.emplace(values[name], name);
-      ids.insert(values[name]);
+    for (const auto& [name, listed_id] : file.categories) {
+      const int id = listed_id >= 1 && listed_id < kIgnoredPixel ? static_cast<int>(listed_id) : kUnusableId;
+      values[name] = id;
+      ids.insert(id);
+      named_ids.emplace(id, name);
     }
-  if (ids.contains(0) || ids.size() != pairs.size() || values.size() != pairs.size())
-    for (int next = 0; auto& [name, value] : values) value = ++next;
+  const bool are_one_to_one = ids.size() == named_ids.size() && values.size() == named_ids.size();
+  if (are_one_to_one && !ids.contains(kUnusableId)) return values;
+  int next = 1;
+  for (auto& [name, value] : values) value = next++;
   return values;
 }
 
@@ -282,43 +286,61 @@ FileBytes checked_mask_file(const MaskSource& source, const std::map<std::string
   return mask_file(*source.image, values);
 }
 
+/// Returns the first two letters of the split that `path` mentions, so that "val" and "validation" compare equal.
+std::string split_mentioned_in(std::string path) {
+  std::ranges::replace(path, '/', ' ');
+  return split_word(path).substr(0, 2);
+}
+
+/// Holds the result of assign_to_rows().
+struct Assignment {
+  size_t paired = 0;  ///< number of images that were found
+  std::string rival;  ///< another COCO file that has already claimed one of these images
+};
+
+/// Makes the COCO `file`, which is at `path`, the mask of each row of `index` that it lists unambiguously. Such a row
+/// also gets `split`, unless it has one.
+Assignment assign_to_rows(const File& file, const std::string& path, const std::string& split, Index& index) {
+  const Paths paths = index.files();
+  const FileFinder finder(paths, path);
+  const auto is_of_other_split = [&](int32_t i) { return split_mentioned_in(paths[i]) != split_mentioned_in(path); };
+  Assignment result;
+  for (const auto& [reversed, image] : file.images) {
+    FileFinder::Found found = finder.files(image.path.substr(1));
+    if (found.empty()) found = finder.files(std::string(base_name(image.path)));
+    if (found.size() > 1) std::erase_if(found, is_of_other_split);
+    // Drawing the mask later looks the image up by its file, which must lead back to this entry.
+    const bool is_unambiguous = found.size() == 1 && file.find(paths[found[0]]) == &image;
+    if (!is_unambiguous) continue;
+    ++result.paired;
+    IndexRow& row = index.rows[found[0]];
+    if (!row.mask.empty()) result.rival = row.mask;
+    row.mask = path;
+    if (row.split.empty()) row.split = split;
+  }
+  return result;
+}
+
 }  // namespace
 }  // namespace coco
 
 bool pair_coco_masks(Index& index, const std::string& path, const std::string& split) try {
   const coco::File file(index.tree.read(path, SIZE_MAX));
   if (file.categories.empty()) return false;
-  const Paths paths = index.files();
-  const FileFinder finder(paths, path);
-  // Returns the first two letters of the split that a path mentions, so that "val" and "validation" compare equal.
-  const auto split_of = [](std::string name) {
-    std::ranges::replace(name, '/', ' ');
-    return split_word(name).substr(0, 2);
-  };
-  size_t paired = 0;
-  std::string rival;  // another COCO file that has already claimed one of these images
-  for (const auto& [reversed, image] : file.images) {
-    FileFinder::Found found = finder.files(image.path.substr(1));
-    if (found.empty()) found = finder.files(std::string(base_name(image.path)));
-    if (found.size() > 1) std::erase_if(found, [&](int32_t i) { return split_of(paths[i]) != split_of(path); });
-    if (found.size() != 1 || file.find(paths[found[0]]) != &image) continue;
-    ++paired;
-    IndexRow& row = index.rows[found[0]];
-    if (!row.mask.empty()) rival = row.mask;
-    row.mask = path;
-    if (row.split.empty()) row.split = split;
-  }
+  const auto [paired, rival] = coco::assign_to_rows(file, path, split, index);
   if (!rival.empty()) index.doubts.push_back(fmt::format("the COCO files {} and {} list the same images", rival, path));
-  if (paired > 0 && paired < file.images.size())
+  if (paired == 0) return false;
+  if (paired < file.images.size())
     index.findings.push_back({Finding::kUnreadTable,
                               fmt::format("{} of the {} images of a COCO file were not found, or not uniquely",
                                           file.images.size() - paired, file.images.size()),
                               path});
-  if (paired > 0 && 20 * file.unused > file.annotations && !index.layouts.contains(Layout::kPatterns))
+  const bool is_named_by_user = index.layouts.contains(Layout::kPatterns);
+  if (20 * file.unused > file.annotations && !is_named_by_user)
     index.doubts.push_back(
         fmt::format("{} of the {} annotations in {} have no shape or no image, and would count as background",
                     file.unused, file.annotations, path));
-  return paired > 0;
+  return true;
 } catch (const std::exception& error) {
   index.doubts.push_back(fmt::format("{} is no valid COCO file: {:.200}", path, error.what()));
   return false;

@@ -110,6 +110,27 @@ Finding mask_values_finding(const std::vector<int32_t>& found, const std::map<in
                             numbers == found ? "" : ", read as " + mask_values_text(numbers))};
 }
 
+/// Replaces each code in the masks of `source` by class_by_code[code].
+void replace_mask_codes(RawSource& source, const std::array<uint8_t, 256>& class_by_code) {
+  for (RawSplit* split : source.splits())
+    if (split->annotations.masks)
+      for (uint8_t& pixel : *split->annotations.masks) pixel = class_by_code[pixel];
+}
+
+/// Returns a finding on the `classes` classes that --mask-threshold or --mask-classes defines.
+Finding stated_mask_classes_finding(const ReadOptions& options, size_t classes) {
+  if (options.mask_threshold)
+    return {Finding::kMasks, fmt::format("Mask values from {:g} on are the foreground.", *options.mask_threshold)};
+  return {Finding::kMasks, fmt::format("The mask values {} are the classes 0 to {}.",
+                                       mask_values_text(options.mask_classes), classes - 1)};
+}
+
+/// Returns a sentence on the `ignored` mask values, to append to the finding on the classes.
+std::string ignored_values_sentence(const std::set<int32_t>& ignored) {
+  return fmt::format(" Pixels with {} are ignored as not annotated.",
+                     ignored.size() > 16 ? fmt::format("{} other values", ignored.size()) : mask_values_text(ignored));
+}
+
 }  // namespace
 
 MaskDecoder::MaskDecoder(const ReadOptions& options, std::vector<int32_t> declared_ignore)
@@ -129,12 +150,18 @@ uint8_t MaskDecoder::code_of(int32_t value, const std::string& where) {
          "'{2}' if such pixels are not annotated",
          mask_values_text(listed), where, mask_values_text(std::array{value}));
   const std::lock_guard lock(mutex_);
-  // With --mask-classes, a value's code is its position in that list. Otherwise each new nonzero value gets the next
-  // code.
-  const auto [entry, is_new] = codes_.try_emplace(value, is_ignored ? kIgnoredPixel : place - listed.begin());
-  // The codes wrap around only if there are so many values that finish() refuses them.
-  if (is_new && !is_ignored && listed.empty() && value != 0) entry->second = next_code_++;
-  return entry->second;
+  const auto [entry, is_new] = codes_.try_emplace(value);
+  uint8_t& code = entry->second;
+  if (!is_new) return code;
+  if (is_ignored)
+    code = kIgnoredPixel;
+  else if (!listed.empty())
+    code = static_cast<uint8_t>(place - listed.begin());
+  else if (value == 0)
+    code = 0;
+  else
+    code = next_code_++;  // The codes wrap around only if there are so many values that finish() refuses them.
+  return code;
 }
 
 bool MaskDecoder::needs_rounding(std::span<const double> values, int64_t width, bool is_lossy,
@@ -146,8 +173,10 @@ bool MaskDecoder::needs_rounding(std::span<const double> values, int64_t width, 
          "name them with --conditions if they are photos, or {}",
          where, kThresholdAdvice);
   if (is_lossy) return true;
-  const bool may_be_binary = options_.mask_ignore.empty() &&
-                             std::ranges::all_of(options_.mask_classes, [](int32_t value) { return value % 255 == 0; });
+  // The user's options must not name any gray between black and white, which rounding would remove.
+  const auto is_black_or_white = [](int32_t value) { return value % 255 == 0; };
+  const bool may_be_binary =
+      options_.mask_ignore.empty() && std::ranges::all_of(options_.mask_classes, is_black_or_white);
   return may_be_binary && has_soft_edges(values, width);
 }
 
@@ -181,6 +210,7 @@ void MaskDecoder::record_mask(const std::array<Use, 256>& uses, const std::map<i
     uses_[code].masks += uses[code].pixels > 0;
     uses_[code].has_area |= uses[code].has_area;
   }
+  // Vote on what 255 means: beside other classes it may mark their borders, and alone it is the foreground.
   if (codes_by_value.contains(255)) {
     const bool has_other_foreground = codes_by_value.size() - codes_by_value.count(0) > 1;
     white_beside_ += has_other_foreground ? 1 : -1;
@@ -247,23 +277,28 @@ void MaskDecoder::refuse(const std::string& source, std::vector<int32_t> found, 
       "foreground.",
       source, mask_values_text(std::span(found).first(std::min<size_t>(found.size(), 16))),
       found.size() > 16 ? " and more" : "", doubt);
-  std::vector<int32_t> others;
-  for (const auto& [value, code] : codes_)
-    if (!std::ranges::binary_search(found, value)) others.push_back(value);
-  // Instances fill areas, and the grays of soft edges do not.
-  const bool are_instances =
-      2 * std::ranges::count_if(found, [&](int32_t value) { return uses_[codes_.at(value)].has_area; }) >
-      std::ssize(found);
-  const int threshold = are_instances ? 1 : std::max(1, static_cast<int>(mask_level(found.back()) + 1) / 2);
-  // Suggest the most frequent value as the background, which --mask-classes lists first.
-  const auto largest = std::ranges::max_element(found, {}, [&](int32_t value) { return pixels_of(value); });
-  if (found[0] != 0 || found.size() == 2) std::rotate(found.begin(), largest, largest + 1);
-  if (found.size() == 1) found.insert(found.begin(), 0);  // A single value would become the background.
-  std::vector<std::string> flags{"--mask-classes", mask_values_text(found)};
-  if (!others.empty()) flags.insert(flags.end(), {"--mask-ignore", mask_values_text(others)});
-  if (are_soft) flags = {"--mask-threshold", std::to_string(threshold)};
-  const std::string purpose =
-      are_soft ? "make them binary" : fmt::format("read {} as the background", mask_values_text(std::array{found[0]}));
+  std::vector<std::string> flags;  // that are suggested
+  std::string purpose;
+  if (are_soft) {
+    // Instances fill areas, and all are foreground. The grays of soft edges do not, and are cut at half brightness.
+    const auto has_area = [&](int32_t value) { return uses_[codes_.at(value)].has_area; };
+    const bool are_instances = 2 * std::ranges::count_if(found, has_area) > std::ssize(found);
+    const int half_brightness = std::max(1, static_cast<int>(mask_level(found.back()) + 1) / 2);
+    flags = {"--mask-threshold", std::to_string(are_instances ? 1 : half_brightness)};
+    purpose = "make them binary";
+  } else {
+    std::vector<int32_t> ignored;
+    for (const auto& [value, code] : codes_)
+      if (!std::ranges::binary_search(found, value)) ignored.push_back(value);
+    // Without a 0, or in a binary mask that may be inverted, suggest the most frequent value as the background, which
+    // --mask-classes lists first.
+    const auto most_frequent = std::ranges::max_element(found, {}, [&](int32_t value) { return pixels_of(value); });
+    if (found[0] != 0 || found.size() == 2) std::rotate(found.begin(), most_frequent, most_frequent + 1);
+    if (found.size() == 1) found.insert(found.begin(), 0);  // A single value would become the background.
+    flags = {"--mask-classes", mask_values_text(found)};
+    if (!ignored.empty()) flags.insert(flags.end(), {"--mask-ignore", mask_values_text(ignored)});
+    purpose = fmt::format("read {} as the background", mask_values_text(std::array{found[0]}));
+  }
   std::vector<std::string> quoted;
   std::ranges::transform(flags, std::back_inserter(quoted), shell_quote);
   throw DoubtError(problem, fmt::format("To {}, pass {}", purpose, fmt::join(quoted, " ")), purpose, flags);
@@ -294,13 +329,16 @@ void MaskDecoder::check_values_are_obvious(RawSplit& train, const std::vector<in
 std::map<int32_t, uint8_t> MaskDecoder::number_values(RawSplit& train, const std::vector<int32_t>& found,
                                                       const std::set<int32_t>& ignored) const {
   std::map<int32_t, uint8_t> classes;
-  for (int index = 0; index < kMaxMaskClasses && found.back() >= kFirstColor; ++index)
-    if (std::ranges::count(found, voc_color(index)) > 0) classes[voc_color(index)] = static_cast<uint8_t>(index);
+  const bool has_colors = found.back() >= kFirstColor;
+  if (has_colors)
+    for (int index = 0; index < kMaxMaskClasses; ++index)
+      if (std::ranges::count(found, voc_color(index)) > 0) classes[voc_color(index)] = static_cast<uint8_t>(index);
   // Two colors are a binary mask, unless it has the borders of Pascal VOC.
   const bool is_binary = found.size() == 2 && !ignored.contains(voc_color(255));
   const bool has_voc_palette = classes.size() >= found.size() && !is_binary;
   if (has_voc_palette) return classes;
 
+  // A value can be its own class number if it fits a byte, and is not needed to mark ignored pixels.
   const bool is_too_high = found.back() >= (ignored.empty() ? 256 : kIgnoredPixel);
   if (is_too_high && found.size() > 2) refuse(train.name, found, "whose order is not obvious");
   for (const int32_t value : found) classes[value] = static_cast<uint8_t>(is_too_high ? value > 0 : value);
@@ -326,7 +364,8 @@ std::map<int32_t, uint8_t> MaskDecoder::guess_classes(RawSplit& train, std::set<
 
   check_values_are_obvious(train, found);
   if (white_is_odd && found.back() == 255)
-    refuse(train.name, found, "of which 255 may be a class, a border to ignore, or the same as 1", found.size() == 3);
+    refuse(train.name, found, "of which 255 may be a class, a border to ignore, or the same as 1",
+           /*are_soft=*/found.size() == 3);
 
   // Stray values are ignored, unless a class of a multi-class mask needs the value that marks ignored pixels.
   const bool can_ignore = found.size() == 2 || found.back() != kIgnoredPixel;
@@ -349,29 +388,21 @@ void MaskDecoder::finish(RawSource& source) const {
   std::set<uint8_t> values{0};
   if (!options_.mask_classes.empty() || options_.mask_threshold) {
     // The user has defined the classes, so the codes already are the classes 0, 1, ...
-    while (values.size() < std::max<size_t>(2, options_.mask_classes.size()))
-      values.insert(static_cast<uint8_t>(values.size()));
-    findings.push_back(
-        {Finding::kMasks, options_.mask_threshold
-                              ? fmt::format("Mask values from {:g} on are the foreground.", *options_.mask_threshold)
-                              : fmt::format("The mask values {} are the classes 0 to {}.",
-                                            mask_values_text(options_.mask_classes), values.size() - 1)});
+    const size_t classes = std::max<size_t>(2, options_.mask_classes.size());
+    for (size_t number = 1; number < classes; ++number) values.insert(static_cast<uint8_t>(number));
+    findings.push_back(stated_mask_classes_finding(options_, classes));
   } else {
-    // Guess the class of each value, and replace the provisional codes in all masks.
-    std::array<uint8_t, 256> by_code;
-    by_code.fill(kIgnoredPixel);
+    std::array<uint8_t, 256> class_by_code;
+    class_by_code.fill(kIgnoredPixel);
     for (const auto& [value, number] : guess_classes(source.train, ignored)) {
-      by_code[codes_.at(value)] = number;
+      class_by_code[codes_.at(value)] = number;
       values.insert(number);
     }
-    for (RawSplit* split : source.splits())
-      if (split->annotations.masks)
-        for (uint8_t& pixel : *split->annotations.masks) pixel = by_code[pixel];
+    replace_mask_codes(source, class_by_code);
   }
-  if (!ignored.empty())
-    findings.back().text +=
-        fmt::format(" Pixels with {} are ignored as not annotated.",
-                    ignored.size() > 16 ? fmt::format("{} other values", ignored.size()) : mask_values_text(ignored));
+  Finding& finding_on_classes = findings.back();  // Both branches add it last.
+  if (!ignored.empty()) finding_on_classes.text += ignored_values_sentence(ignored);
+
   if (options_.mask_threshold && uses_[1].pixels > 3 * uses_[0].pixels)
     findings.push_back(
         {Finding::kMasks, "Over three quarters of the masks are foreground; check them with agon data preview."});
@@ -398,8 +429,9 @@ void split_off_masks(RawSource& source, const ReadOptions& options) {
       std::vector<uint8_t> image(bytes);
       split->image(i, image.data());
       const std::vector<double> values(image.end() - area, image.end());
-      std::ranges::copy(decoder.decode(values, split->width, false, fmt::format("{} of {}", i, split->name)),
-                        masks->begin() + i * area);
+      std::ranges::copy(
+          decoder.decode(values, split->width, /*is_lossy=*/false, fmt::format("{} of {}", i, split->name)),
+          masks->begin() + i * area);
     });
     --split->channels;
     split->image = [area, bytes, original = std::move(split->image)](int64_t index, uint8_t* pixels) {

@@ -35,53 +35,67 @@ std::string known_contrast(const std::string& path) {
   return {};
 }
 
-/// Records the names of the contrasts (the channels that come from separate files) in `files`. For datasets of nnU-Net
-/// or the Medical Segmentation Decathlon, also reads the names of the channels and mask classes from dataset.json, and
-/// appends the mask values that it marks as unannotated to `ignored`.
-void read_declarations(ImageFiles& files, const ReadOptions& options, std::vector<int32_t>& ignored) try {
+/// Records the names of the contrasts (the channels that come from separate files) that the paths of `files` show.
+void name_contrasts_by_paths(ImageFiles& files) {
   const ImageFiles::Entry& first = files.train.front();
-  std::vector<std::string> contrasts = first.contrasts;
-  std::vector<std::string> classes;
-  if (!contrasts.empty()) {
-    contrasts.insert(contrasts.begin(), first.name);
-    const std::string example = "such as " + format_list(contrasts);
-    std::ranges::transform(contrasts, contrasts.begin(), known_contrast);
-    const bool are_known = std::ranges::count(contrasts, "") == 0;
-    if (are_known) files.pixel_info.contrasts = names_text(contrasts);
-    files.findings.push_back({Finding::kLayout,
-                              are_known ? "The channels are " + format_list(contrasts)
-                                        : fmt::format("The channels are from {} files", contrasts.size()),
-                              example});
-  }
-  const bool keeps_values = options.mask_classes.empty() && !options.mask_threshold;
-  const size_t folder = first.mask.rfind("labelsTr/");
-  if (folder == std::string::npos) return;
-  const FileBytes file = files.read(first.mask.substr(0, folder) + "dataset.json");
-  const nlohmann::json table =
+  if (first.contrasts.empty()) return;
+  std::vector<std::string> paths = first.contrasts;
+  paths.insert(paths.begin(), first.name);
+  std::vector<std::string> contrasts;
+  for (const std::string& path : paths) contrasts.push_back(known_contrast(path));
+  const bool are_known = std::ranges::count(contrasts, "") == 0;
+  if (are_known) files.pixel_info.contrasts = names_text(contrasts);
+  files.findings.push_back({Finding::kLayout,
+                            are_known ? "The channels are " + format_list(contrasts)
+                                      : fmt::format("The channels are from {} files", contrasts.size()),
+                            "such as " + format_list(paths)});
+}
+
+/// Returns the names under `key` of a dataset.json by their number. Both {"1": "liver"} and {"liver": 1} occur.
+std::map<std::string, std::string> declared_names(const nlohmann::json& declarations, const char* key) {
+  std::map<std::string, std::string> names;
+  const auto entries = declarations.find(key);
+  if (entries == declarations.end() || !entries->is_object()) return names;
+  for (const auto& [name, value] : entries->items())
+    if (value.is_string())
+      names[name] = value.get<std::string>();
+    else
+      names[json_text(value)] = name;
+  return names;
+}
+
+/// Records the names of the channels and mask classes of a dataset of nnU-Net or the Medical Segmentation Decathlon,
+/// from its dataset.json. Appends the mask values that it marks as unannotated to `ignored`.
+void read_nnunet_declarations(ImageFiles& files, const ReadOptions& options, std::vector<int32_t>& ignored) {
+  const std::string& first_mask = files.train.front().mask;
+  const size_t root_end = first_mask.rfind("labelsTr/");
+  if (root_end == std::string::npos) return;  // It is another kind of dataset.
+  const FileBytes file = files.read(first_mask.substr(0, root_end) + "dataset.json");
+  const nlohmann::json declarations =
       parse_untrusted_json(std::string(reinterpret_cast<const char*>(file.bytes.data()), file.bytes.size()));
-  // Returns the names under `key` by their number. Both {"1": "liver"} and {"liver": 1} occur.
-  const auto names_in = [&](const char* key) {
-    std::map<std::string, std::string> names;
-    const auto entries = table.find(key);
-    if (entries == table.end() || !entries->is_object()) return names;
-    for (const auto& [name, value] : entries->items())
-      if (value.is_string())
-        names[name] = value.get<std::string>();
-      else
-        names[json_text(value)] = name;
-    return names;
-  };
-  contrasts.clear();
+
+  std::vector<std::string> contrasts;
   for (const char* key : {"channel_names", "modality"})
-    for (const auto& [index, name] : names_in(key)) contrasts.push_back(name);
-  for (const auto& [value, name] : names_in("labels"))
-    if (const double number = parse_double(value);
-        number > 0 && number < 1e6 && is_among(ascii_lower(name), {"ignore", "void", "unlabeled", "unlabelled"}))
+    for (const auto& [index, name] : declared_names(declarations, key)) contrasts.push_back(name);
+  std::vector<std::string> classes;
+  for (const auto& [value, name] : declared_names(declarations, "labels")) {
+    const double number = parse_double(value);
+    const bool means_unannotated = is_among(ascii_lower(name), {"ignore", "void", "unlabeled", "unlabelled"});
+    if (means_unannotated && number > 0 && number < 1e6)
       ignored.push_back(static_cast<int32_t>(number));
-    else if (value != "0")
+    else if (value != "0")  // 0 is the background.
       classes.push_back(value + ":" + name);
+  }
   if (!contrasts.empty()) files.pixel_info.contrasts = names_text(contrasts);
+  const bool keeps_values = options.mask_classes.empty() && !options.mask_threshold;
   if (!classes.empty() && keeps_values) files.pixel_info.mask_classes = names_text(classes);
+}
+
+/// Records what the paths and a dataset.json of `files` say about their channels and masks. Appends the mask values
+/// that are declared as unannotated to `ignored`. Only warns if that file cannot be read.
+void read_declarations(ImageFiles& files, const ReadOptions& options, std::vector<int32_t>& ignored) try {
+  name_contrasts_by_paths(files);
+  read_nnunet_declarations(files, options, ignored);
 } catch (const std::exception&) {
   files.findings.push_back(
       {Finding::kDoubtfulMasks, "it has no readable dataset.json, so all values of its masks are classes"});
@@ -107,6 +121,19 @@ ImageHeader checked_header(const ImageFiles& files, const std::string& name, con
   return read_image_header(file.bytes, name, {.slice_axis = options.slice_axis});
 }
 
+/// Converts the 8-bit `pixels` of the mask `name`, which have `channels` each, to `values`: grays or mask_color()s.
+void convert_mask_pixels(const std::vector<uint8_t>& pixels, int64_t channels, const std::string& name,
+                         std::vector<double>& values) {
+  const bool has_alpha_channel = channels % 2 == 0;
+  for (int64_t p = 0; p < std::ssize(values); ++p) {
+    const uint8_t* const pixel = &pixels[p * channels];
+    values[p] = channels < 3 ? pixel[0] : mask_color(pixel[0], pixel[1], pixel[2]);
+    if (has_alpha_channel && pixel[channels - 1] < 255)
+      fail(ErrorCode::kData, "the mask {} has transparent pixels, whose class is not obvious; save it without alpha",
+           name);
+  }
+}
+
 /// Passes the values [height, width] of each frame of a mask to `take`, as numbers or mask_color()s.
 void decode_mask_values(const ImageFiles& files, const std::string& name, const ImageHeader& header,
                         const ReadOptions& options, const std::function<void(std::span<const double>)>& take) {
@@ -117,19 +144,16 @@ void decode_mask_values(const ImageFiles& files, const std::string& name, const 
     if (!as_in_header) fail(ErrorCode::kData, "{} does not match its header, or changed while it was read", name);
   };
   decode_frames(files.read(name).bytes, name, {.slice_axis = options.slice_axis}, [&](Frame& frame) {
-    check(++frames <= header.frames && (header.is_high_depth ? std::ssize(frame.values) : std::ssize(frame.pixels)) ==
-                                           std::ssize(values) * channels);
+    ++frames;
+    const int64_t size = header.is_high_depth ? std::ssize(frame.values) : std::ssize(frame.pixels);
+    check(frames <= header.frames && size == std::ssize(values) * channels);
     if (header.is_high_depth && channels > 1)
       fail(ErrorCode::kData, "expected one channel in the mask {}, which has more than 8 bits, found {}", name,
            channels);
-    if (header.is_high_depth) std::ranges::copy(frame.values, values.begin());
-    for (int64_t p = 0; !header.is_high_depth && p < std::ssize(values); ++p) {
-      const uint8_t* const pixel = &frame.pixels[p * channels];
-      values[p] = channels < 3 ? pixel[0] : mask_color(pixel[0], pixel[1], pixel[2]);
-      if (channels % 2 == 0 && pixel[channels - 1] < 255)
-        fail(ErrorCode::kData, "the mask {} has transparent pixels, whose class is not obvious; save it without alpha",
-             name);
-    }
+    if (header.is_high_depth)
+      std::ranges::copy(frame.values, values.begin());
+    else
+      convert_mask_pixels(frame.pixels, channels, name, values);
     take(values);
   });
   check(frames == header.frames);
@@ -173,12 +197,15 @@ PairShape inspect_pair(const ImageFiles& files, const ImageFiles::Entry& entry, 
   names.push_back(entry.name);
   for (const std::string& name : names) {
     const ImageHeader image = header_of(name);
+    // The volumes of a 4D image become its channels, and share one mask.
     if (image.volumes > 1 && entry.contrasts.empty() && mask.frames > 0) shape.volumes = image.frames / mask.frames;
-    const bool differs = image.height != mask.height || image.width != mask.width;
+    const bool differs_in_size = image.height != mask.height || image.width != mask.width;
     // A single 2D image may have a mask of another size, if their aspect ratios agree within 1%.
-    shape.is_scaled = differs && names.size() == 1 && image.frames == 1 && options.resize != Resize::kRandomCrop &&
+    const bool may_scale_mask = entry.contrasts.empty() && image.frames == 1 && options.resize != Resize::kRandomCrop;
+    shape.is_scaled = differs_in_size && may_scale_mask &&
                       100 * std::abs(image.height * mask.width - image.width * mask.height) < image.height * mask.width;
-    if ((differs && !shape.is_scaled) || image.frames != shape.volumes * mask.frames || image.frames == 0)
+    const bool frames_fit = image.frames != 0 && image.frames == shape.volumes * mask.frames;
+    if ((differs_in_size && !shape.is_scaled) || !frames_fit)
       return {.problem = fmt::format("{} has {} x {} x {} pixels, but its mask {} x {} x {}", name, image.frames,
                                      image.height, image.width, mask.frames, mask.height, mask.width)};
     const std::string& image_orientation = image.declared.orientation;
@@ -235,26 +262,35 @@ void append_channels(RawSplit& split, const RawSplit& added) {
   split.channels += added.channels;
 }
 
+/// Returns `files` changed to give channel number `channel` (from 1) of each image: that volume, or that contrast.
+ImageFiles files_of_channel(ImageFiles files, int64_t channel) {
+  if (files.volumes > 1) {
+    files.volume = channel;
+    return files;
+  }
+  for (auto* entries : {&files.train, &files.test})
+    for (ImageFiles::Entry& entry : *entries) entry.name = entry.contrasts[channel - 1];
+  return files;
+}
+
+/// Updates what `info` says about the window, for a further channel that `channel` describes.
+void merge_channel_window(PixelInfo& info, const PixelInfo& channel) {
+  info.window_is_from_data |= channel.window_is_from_data;
+  info.has_several_windows |= channel.has_several_windows || channel.window != info.window;
+  if (info.has_several_windows) info.window.reset();
+}
+
 /// Reads images whose channels are separate files (contrasts), or the volumes of a 4D file. Each channel is read as a
 /// dataset of its own, so that it gets its own window, and the results are stacked.
 RawSource read_contrasts(const ImageFiles& files, const ReadOptions& options) {
+  // An image has either several volumes or further contrasts, and never both.
   const int64_t count = files.volumes + std::ssize(files.train.front().contrasts);
-  RawSource source = read_image_files(files, options);
+  RawSource source = read_image_files(files, options);  // the first channel
   for (int64_t c = 1; c < count; ++c) {
-    ImageFiles channel_files = files;
-    if (files.volumes > 1)
-      channel_files.volume = c;
-    else
-      for (auto* entries : {&channel_files.train, &channel_files.test})
-        for (ImageFiles::Entry& entry : *entries) entry.name = entry.contrasts[c - 1];
-    const RawSource channel = read_image_files(std::move(channel_files), options);
+    const RawSource channel = read_image_files(files_of_channel(files, c), options);
     append_channels(source.train, channel.train);
     if (source.test) append_channels(*source.test, *channel.test);
-    PixelInfo& info = source.train.pixel_info;
-    const PixelInfo& channel_info = channel.train.pixel_info;
-    info.window_is_from_data |= channel_info.window_is_from_data;
-    info.has_several_windows |= channel_info.has_several_windows || channel_info.window != info.window;
-    if (info.has_several_windows) info.window.reset();
+    merge_channel_window(source.train.pixel_info, channel.train.pixel_info);
     add_findings(source.train.findings, channel.train.findings);
   }
   if (files.volumes > 1)
@@ -360,46 +396,64 @@ PairSizes inspect_condition(const ImageFiles& files, const ImageFiles::Entry& en
   return {.problem = error.what()};
 }
 
-/// Checks each image against its condition, and returns the sizes of the pair whose ratio of heights is the median.
-/// Images that do not fit are removed with --skip-bad, and are otherwise an error.
-PairSizes check_conditions(ImageFiles& files, const ReadOptions& options) {
-  std::vector<SkippedFile> problems;
-  std::vector<PairSizes> kept;
-  size_t misshapen = 0;
-  for (auto* entries : {&files.train, &files.test}) {
-    std::vector<PairSizes> sizes(entries->size());
-    ParallelPass("reading the headers of the conditions in " + files.name, std::ssize(sizes))
-        .run(std::ssize(sizes), [&](int64_t i) { sizes[i] = inspect_condition(files, (*entries)[i], options); });
-    std::vector<ImageFiles::Entry> fitting;
-    for (size_t i = 0; i < sizes.size(); ++i)
-      if (ImageFiles::Entry& entry = (*entries)[i]; sizes[i].problem.empty()) {
-        fitting.push_back(std::move(entry));
-        kept.push_back(sizes[i]);
-      } else {
-        problems.push_back({entry.name, sizes[i].problem});
-        misshapen += sizes[i].differ_in_shape;
-        files.skipped.push_back({entry.name, "does not fit its condition"});
-      }
-    *entries = std::move(fitting);
+/// Collects the results of comparing images with their conditions.
+struct ConditionChecks {
+  std::vector<PairSizes> fitting;
+  std::vector<SkippedFile> misfits;
+  bool has_other_aspect_ratio = false;  ///< that is the problem of some of the `misfits`
+};
+
+/// Removes the `entries` of one split that do not fit their conditions, and records the results in `checks`.
+void keep_fitting_conditions(std::vector<ImageFiles::Entry>& entries, ImageFiles& files, const ReadOptions& options,
+                             ConditionChecks& checks) {
+  std::vector<PairSizes> sizes(entries.size());
+  ParallelPass("reading the headers of the conditions in " + files.name, std::ssize(sizes))
+      .run(std::ssize(sizes), [&](int64_t i) { sizes[i] = inspect_condition(files, entries[i], options); });
+  std::vector<ImageFiles::Entry> kept;
+  for (size_t i = 0; i < sizes.size(); ++i) {
+    if (sizes[i].problem.empty()) {
+      kept.push_back(std::move(entries[i]));
+      checks.fitting.push_back(sizes[i]);
+    } else {
+      checks.misfits.push_back({entries[i].name, sizes[i].problem});
+      checks.has_other_aspect_ratio |= sizes[i].differ_in_shape;
+      files.skipped.push_back({entries[i].name, "does not fit its condition"});
+    }
   }
-  if (misshapen > 0 && !options.skip_bad)  // Either remedy loses something, so none is chosen.
-    fail(ErrorCode::kData,
-         "{} of the {} images in {} do not fit their conditions:{}\nIf the two files of a pair show the same view, "
-         "--resize stretch keeps those with other aspect ratios. Otherwise --skip-bad leaves them out.",
-         problems.size(), problems.size() + kept.size(), files.name, errors_by_cause(problems));
-  report_misfits(problems, "conditions", files, options);
+  entries = std::move(kept);
+}
+
+/// Returns the one of `pairs` whose ratio of heights is the median. Adds a finding to `files` if the ratios differ by
+/// over 20%, or throws Error(kData) if patches are to be cut from such pairs.
+PairSizes pair_of_median_scale(std::vector<PairSizes> pairs, ImageFiles& files, const ReadOptions& options) {
   const auto scale_of = [](const PairSizes& pair) {
     return static_cast<double>(pair.condition.height) / pair.image.height;
   };
-  std::ranges::stable_sort(kept, {}, scale_of);
-  if (scale_of(kept.back()) > 1.2 * scale_of(kept.front())) {
+  std::ranges::stable_sort(pairs, {}, scale_of);
+  if (scale_of(pairs.back()) > 1.2 * scale_of(pairs.front())) {
     if (options.resize == Resize::kRandomCrop)
       fail(ErrorCode::kData, "--resize random-crop expects one scale of the conditions in {}, found several",
            files.name);
     files.findings.push_back(
         {Finding::kPixels, "The conditions have several scales, and were resized to their median one."});
   }
-  return kept[kept.size() / 2];
+  return pairs[pairs.size() / 2];
+}
+
+/// Checks each image against its condition, and returns the sizes of the pair whose ratio of heights is the median.
+/// Images that do not fit are removed with --skip-bad, and are otherwise an error.
+PairSizes check_conditions(ImageFiles& files, const ReadOptions& options) {
+  ConditionChecks checks;
+  keep_fitting_conditions(files.train, files, options, checks);
+  keep_fitting_conditions(files.test, files, options, checks);
+  const std::vector<SkippedFile>& misfits = checks.misfits;
+  if (checks.has_other_aspect_ratio && !options.skip_bad)  // Either remedy loses something, so none is chosen.
+    fail(ErrorCode::kData,
+         "{} of the {} images in {} do not fit their conditions:{}\nIf the two files of a pair show the same view, "
+         "--resize stretch keeps those with other aspect ratios. Otherwise --skip-bad leaves them out.",
+         misfits.size(), misfits.size() + checks.fitting.size(), files.name, errors_by_cause(misfits));
+  report_misfits(misfits, "conditions", files, options);
+  return pair_of_median_scale(std::move(checks.fitting), files, options);
 }
 
 /// Reads the conditions of `files` like a dataset of their own, and pairs its splits with those of `source`.
@@ -419,6 +473,48 @@ void add_conditions(RawSource& source, ImageFiles files, const PairSizes& sizes,
   for (const Finding& finding : conditions.train.findings)
     if (std::ranges::count(source.train.findings, finding) == 0)
       source.train.findings.push_back({finding.kind, "Conditions: " + finding.text, finding.detail});
+}
+
+/// Crops or resizes a `mask` with this `header` to the size of `split`. The index of its `sample` selects the same
+/// patch as for the image.
+std::vector<uint8_t> fit_mask_to_sample(const std::vector<uint8_t>& mask, const ImageHeader& header,
+                                        const RawSplit& split, int64_t sample, const ReadOptions& options) {
+  if (options.resize != Resize::kRandomCrop)
+    return resize_mask(mask, header.width, split.height, split.width, options.resize);
+  return random_crop({header.height, header.width, 1, mask}, split.height, split.width, sample, options.crop_step)
+      .pixels;
+}
+
+/// Decodes the masks of `entries`, which are those of `files` that make up `split`, into its annotations. `headers` has
+/// the header of each mask, by file name.
+void read_masks_of_split(const ImageFiles& files, const std::vector<ImageFiles::Entry>& entries,
+                         const std::map<std::string, ImageHeader>& headers, const ReadOptions& options,
+                         MaskDecoder& decoder, RawSplit& split) {
+  // An entry yields one sample for each frame and crop. first_sample[i] is the index of the first sample of entry i.
+  std::vector<int64_t> first_sample;
+  int64_t samples = 0;
+  for (const ImageFiles::Entry& entry : entries) {
+    const ImageHeader& header = headers.at(entry.mask);
+    first_sample.push_back(samples);
+    samples += header.frames * options.crops_of(header.height, header.width);
+  }
+  if (samples != split.count) fail(ErrorCode::kData, "the files of {} changed while they were read", files.name);
+
+  const int64_t area = split.height * split.width;
+  split.annotations.masks = std::make_shared<SampleBuffer>(split.count * area);
+  uint8_t* const masks = split.annotations.masks->data();  // [count, height, width]
+  ParallelPass("decoding the masks of " + files.name, std::ssize(entries)).run(std::ssize(entries), [&](int64_t i) {
+    const std::string& name = entries[i].mask;
+    const ImageHeader& header = headers.at(name);
+    const int64_t crops = options.crops_of(header.height, header.width);
+    const bool is_lossy = header.format == "JPEG";
+    int64_t sample = first_sample[i];
+    decode_mask_values(files, name, header, options, [&](std::span<const double> values) {
+      const std::vector<uint8_t> mask = decoder.decode(values, header.width, is_lossy, name);
+      for (int64_t crop = 0; crop < crops; ++crop, ++sample)
+        std::ranges::copy(fit_mask_to_sample(mask, header, split, sample, options), masks + sample * area);
+    });
+  });
 }
 
 }  // namespace
@@ -446,37 +542,8 @@ RawSource read_paired_files(ImageFiles files, const ReadOptions& given) {
   if (!has_masks) return source;
 
   MaskDecoder decoder(options, ignored);
-  for (RawSplit* split : source.splits()) {
-    const std::vector<ImageFiles::Entry>& entries = split == &source.train ? files.train : files.test;
-    // An entry yields one sample for each frame and crop. first_sample[i] is the index of the first sample of entry i.
-    std::vector<int64_t> first_sample{0};
-    for (const ImageFiles::Entry& entry : entries) {
-      const ImageHeader& header = headers.at(entry.mask);
-      first_sample.push_back(first_sample.back() + header.frames * options.crops_of(header.height, header.width));
-    }
-    if (first_sample.back() != split->count)
-      fail(ErrorCode::kData, "the files of {} changed while they were read", files.name);
-    const int64_t area = split->height * split->width;
-    const auto masks = split->annotations.masks = std::make_shared<SampleBuffer>(split->count * area);
-    ParallelPass("decoding the masks of " + files.name, std::ssize(entries)).run(std::ssize(entries), [&](int64_t i) {
-      const std::string& name = entries[i].mask;
-      const ImageHeader& header = headers.at(name);
-      auto to = masks->begin() + first_sample[i] * area;
-      decode_mask_values(files, name, header, options, [&](std::span<const double> values) {
-        const std::vector<uint8_t> mask = decoder.decode(values, header.width, header.format == "JPEG", name);
-        for (int64_t crop = options.crops_of(header.height, header.width); crop > 0; --crop) {
-          const int64_t sample = (to - masks->begin()) / area;  // gives the same patch as for the image
-          const std::vector<uint8_t> fitted =
-              options.resize == Resize::kRandomCrop
-                  ? random_crop({header.height, header.width, 1, mask}, split->height, split->width, sample,
-                                options.crop_step)
-                        .pixels
-                  : resize_mask(mask, header.width, split->height, split->width, options.resize);
-          to = std::ranges::copy(fitted, to).out;
-        }
-      });
-    });
-  }
+  read_masks_of_split(files, files.train, headers, options, decoder, source.train);
+  if (source.test) read_masks_of_split(files, files.test, headers, options, decoder, *source.test);
   decoder.finish(source);
   return source;
 }

@@ -310,24 +310,12 @@ class DicomImage {
       read_palette(data);
     else if (samples_ == 1)
       read_gray_transforms(data);
-    const auto changes_bytes = [](const GrayTransform& transform) {
-      return transform.slope != 1 || transform.intercept != 0 ||
-             (transform.window != Window{} && transform.window != Window{0, 255});
-    };
     if (const std::string_view id = first_text(data, kPatientId); !id.empty())
       header_.patient = std::hash<std::string_view>()(id);
     describe_image(data, header_);
-    remark(kBurnedIn, first_text(data, kBurnedInAnnotation).find_first_of("Yy") == 0);
-    constexpr std::string_view kSecondaryCapture = "1.2.840.10008.5.1.4.1.1.7";
-    remark(kAccessory, first_text(data, kSopClassUid) == kSecondaryCapture ||
-                           bytes_of(data, kImageType).find("LOCALIZER") != std::string_view::npos);
-    const std::string_view shape = first_text(data, kPresentationLutShape);
-    remark(kInverseShape, photometric_ == Photometric::MONOCHROME2 && shape == "INVERSE");
-    remark(kIdentityShape, photometric_ == Photometric::MONOCHROME1 && shape == "IDENTITY");
+    remark_on_declarations(data);
     header_.channels = palette_.empty() ? samples_ : 3;
-    // Frames are sent as floats unless their values can be shown as 8-bit pixels without rescaling or windowing.
-    header_.is_high_depth = palette_.empty() && (stored_.bits > 8 || stored_.kind != SampleType::kUnsigned ||
-                                                 modality_lut_ || std::ranges::any_of(transforms_, changes_bytes));
+    header_.is_high_depth = needs_float_frames();
     if (header_.is_high_depth && !transforms_.empty() && stored_.kind != SampleType::kFloat) read_padding(data);
   }
 
@@ -379,6 +367,28 @@ class DicomImage {
     if (applies) header_.remarks |= bit;
   }
 
+  /// Records what the file declares about burned-in text, the kind of image, and the direction of its gray scale.
+  void remark_on_declarations(const DataSet& data) {
+    remark(kBurnedIn, first_text(data, kBurnedInAnnotation).find_first_of("Yy") == 0);
+    constexpr std::string_view kSecondaryCapture = "1.2.840.10008.5.1.4.1.1.7";
+    remark(kAccessory, first_text(data, kSopClassUid) == kSecondaryCapture ||
+                           bytes_of(data, kImageType).find("LOCALIZER") != std::string_view::npos);
+    const std::string_view shape = first_text(data, kPresentationLutShape);
+    remark(kInverseShape, photometric_ == Photometric::MONOCHROME2 && shape == "INVERSE");
+    remark(kIdentityShape, photometric_ == Photometric::MONOCHROME1 && shape == "IDENTITY");
+  }
+
+  /// Returns true unless the values can be shown as 8-bit pixels without rescaling or windowing.
+  bool needs_float_frames() const {
+    if (!palette_.empty()) return false;
+    const auto changes_bytes = [](const GrayTransform& transform) {
+      return transform.slope != 1 || transform.intercept != 0 ||
+             (transform.window != Window{} && transform.window != Window{0, 255});
+    };
+    const bool holds_bytes = stored_.bits <= 8 && stored_.kind == SampleType::kUnsigned;
+    return !holds_bytes || modality_lut_.has_value() || std::ranges::any_of(transforms_, changes_bytes);
+  }
+
   /// Reads the stored values that mark pixels outside the image (C.7.5.1.1.2).
   void read_padding(const DataSet& data) {
     if (bytes_of(data, kPixelPaddingValue).size() != 2) return;
@@ -408,8 +418,10 @@ class DicomImage {
       stored_ = {unsigned_short(data, kPixelRepresentation) == 1 ? SampleType::kSigned : SampleType::kUnsigned,
                  unsigned_short(data, kBitsStored, allocated_.bits)};
     require(stored_.bits >= 1 && stored_.bits <= allocated_.bits, DicomStatus::kInvalidAttributes);
-    if (const int used = unsigned_short(data, kHighBit) + 1; pixels_.GetByteValue() && used <= allocated_.bits)
-      shift_ = std::max(0, used - stored_.bits);
+    // In uncompressed data, High Bit may place the stored bits above unused ones.
+    const bool is_uncompressed = pixels_.GetByteValue() != nullptr;
+    const int used_bits = unsigned_short(data, kHighBit) + 1;
+    if (is_uncompressed && used_bits <= allocated_.bits) shift_ = std::max(0, used_bits - stored_.bits);
     remark(kShiftedBits, shift_ > 0);
 
     const std::string name(first_text(data, kPhotometricInterpretation));
@@ -427,7 +439,7 @@ class DicomImage {
     require(known_colors && known_bits, DicomStatus::kUnsupportedPixels);
     // In YBR_FULL_422, two pixels share their chroma. Some programs keep that name after decompressing to full
     // resolution, so the length of the data decides.
-    subsampled_ = is(Photometric::YBR_FULL_422) && pixels_.GetByteValue() &&
+    subsampled_ = is(Photometric::YBR_FULL_422) && is_uncompressed &&
                   std::ssize(bytes_of(pixels_)) < header_.frames * native_frame_bits() / 8;
     require(!subsampled_ || (header_.width % 2 == 0 && !planar_), DicomStatus::kInvalidAttributes);
   }
@@ -621,6 +633,29 @@ class DicomImage {
   std::vector<Lut> palette_;  ///< red, green and blue, in [0, 256)
 };
 
+/// Decodes and sends the frames of `image`, whose file has `file_bytes`, until the plugin is gone. Throws DicomStatus.
+void send_all_frames(const DicomImage& image, size_t file_bytes) {
+  const DicomReply& header = image.header();
+  const int64_t pixels = header.height * header.width;
+  require(pixels <= kMaxFramePixels, DicomStatus::kInvalidAttributes);
+  for (int64_t i = 0; i < header.frames; ++i) {
+    // OpenJPEG starts a thread on each core.
+    limit_resources(file_bytes + pixels * header.channels * sizeof(float), std::thread::hardware_concurrency());
+    if (!image.send_frame(i)) break;
+  }
+}
+
+/// Returns why the data set `data` has no pixel data. `declared` is the kind of object that the file's header names.
+DicomStatus status_without_pixels(const gdcm::MediaStorage& declared, const DataSet& data) {
+  if (declared == gdcm::MediaStorage::MediaStorageDirectoryStorage) return DicomStatus::kDirectory;
+  const gdcm::MediaStorage kind = declared.IsUndefined() ? data.GetMediaStorage() : declared;
+  const bool is_known_non_image =
+      kind == gdcm::MediaStorage::MRSpectroscopyStorage || (!kind.IsUndefined() && !gdcm::MediaStorage::IsImage(kind));
+  const bool is_unknown_without_size = kind.IsUndefined() && !data.IsEmpty() && !data.FindDataElement(kRows);
+  // An image without pixel data was cut between two attributes.
+  return is_known_non_image || is_unknown_without_size ? DicomStatus::kNoPixels : DicomStatus::kTruncated;
+}
+
 /// Parses `file`, and sends its header and, if requested, its frames. Returns false if a decompressor has run, after
 /// which the process should be replaced. Throws DicomStatus, or whatever GDCM throws.
 bool answer(const DicomRequest& request, std::string& file) {
@@ -638,26 +673,12 @@ bool answer(const DicomRequest& request, std::string& file) {
   for (const Tag& tag : {kPixelData, kFloatPixelData, kDoubleFloatPixelData}) {
     if (!data.FindDataElement(tag)) continue;
     const DicomImage image(data, data.GetDataElement(tag), syntax);
-    const DicomReply& header = image.header();
-    if (!send_all(kSocket, &header, sizeof header) || !request.wants_frames) return true;
-    const int64_t pixels = header.height * header.width;
-    require(pixels <= kMaxFramePixels, DicomStatus::kInvalidAttributes);
-    for (int64_t i = 0; i < header.frames; ++i) {
-      // OpenJPEG starts a thread on each core.
-      limit_resources(file.size() + pixels * header.channels * sizeof(float), std::thread::hardware_concurrency());
-      if (!image.send_frame(i)) break;
-    }
-    return !syntax.IsEncapsulated();
+    if (!send_all(kSocket, &image.header(), sizeof(DicomReply)) || !request.wants_frames) return true;
+    send_all_frames(image, file.size());
+    const bool has_decompressed = syntax.IsEncapsulated();
+    return !has_decompressed;
   }
-  const gdcm::MediaStorage declared = reader.GetFile().GetHeader().GetMediaStorage();
-  require(declared != gdcm::MediaStorage::MediaStorageDirectoryStorage, DicomStatus::kDirectory);
-  // An image without pixel data was cut between two attributes.
-  const gdcm::MediaStorage kind = declared.IsUndefined() ? data.GetMediaStorage() : declared;
-  const bool has_no_image =
-      kind == gdcm::MediaStorage::MRSpectroscopyStorage || (!kind.IsUndefined() && !gdcm::MediaStorage::IsImage(kind));
-  require(has_no_image || (kind.IsUndefined() && !data.IsEmpty() && !data.FindDataElement(kRows)),
-          DicomStatus::kTruncated);
-  throw DicomStatus::kNoPixels;
+  throw status_without_pixels(reader.GetFile().GetHeader().GetMediaStorage(), data);
 }
 
 /// Answers requests in a forked process. Returns false if the plugin is gone. Returns true when a fresh process should

@@ -370,63 +370,89 @@ Frame read_frame(TiffFile& file, const Page& page, const DecodeJob& job) {
   return {.pixels = read_pixels(file, page, job)};
 }
 
+/// Describes all pages of a file, and what ImageJ declares about them.
+struct TiffSurvey {
+  std::vector<Page> pages;
+  int64_t imagej_channels = 1;            ///< consecutive pages that are the channels of one image
+  bool has_imagej_stack_in_page = false;  ///< further images follow the only page, without pages of their own
+};
+
+/// Reads the tags of all pages, but no pixels. Throws Error(kData) for a kind of file that is not supported.
+TiffSurvey survey_pages(const DecodeJob& job) {
+  TiffFile file(job);
+  if (file.tag<const uint8_t*>(TIFFTAG_DNGVERSION)) job.unsupported("raw sensor data (DNG)");
+  TiffSurvey survey;
+  const std::string_view description = file.tag<const char*>(TIFFTAG_IMAGEDESCRIPTION, "");
+  if (description.starts_with("ImageJ=")) {
+    const bool declares_stack =
+        description.find("\nimages=") != description.npos && description.find("\nimages=1\n") == description.npos;
+    survey.has_imagej_stack_in_page = declares_stack && TIFFLastDirectory(file.get());
+    constexpr std::string_view kChannels = "\nchannels=";
+    if (const size_t at = description.find(kChannels); at != description.npos)
+      std::from_chars(description.data() + at + kChannels.size(), description.data() + description.size(),
+                      survey.imagej_channels);
+  }
+  if (file.tag<uint32_t>(TIFFTAG_IMAGEDEPTH) > 1) job.unsupported("a volume in one page", "save one page per slice");
+  do survey.pages.push_back(describe_page(file));
+  while (std::ssize(survey.pages) <= kMaxFrames && file.next_page());
+  if (std::ssize(survey.pages) > kMaxFrames) job.unsupported("more than a million pages", "split it first");
+  return survey;
+}
+
+/// Returns the first page of full resolution, or else the first of all. The frames of a file are the pages like it.
+Page main_page(const std::vector<Page>& pages) {
+  const auto full = std::ranges::find(pages, false, &Page::reduced);
+  return full == pages.end() ? pages[0] : *full;
+}
+
+/// Returns true if two pages can be frames of one file.
+bool are_alike(const Page& a, const Page& b) {
+  return a.height == b.height && a.width == b.width && a.channels() == b.channels() &&
+         a.is_high_depth() == b.is_high_depth() && a.orientation == b.orientation && a.reduced == b.reduced;
+}
+
+/// Returns ImageHeader::note for a file whose frames are the pages like `first`: the main part that is not read, if
+/// any.
+std::string unread_part_note(const TiffSurvey& survey, const Page& first) {
+  if (!std::ranges::all_of(survey.pages, [&](const Page& page) { return are_alike(page, first); }))
+    return "TIFF pages that differ from the first in size or type, such as thumbnails, are not read";
+  if (first.reduced) return "only the preview in a TIFF file is read";
+  if (std::ranges::any_of(survey.pages, [](const Page& page) { return page.samples > page.used_samples(); }))
+    return "extra channels of a TIFF file are not read";
+  if (survey.has_imagej_stack_in_page) return "only the first image of an ImageJ stack without TIFF pages is read";
+  return "";
+}
+
 /// Implements ImageCodec::decode for TIFF. A first pass describes all pages, and a second decodes those that are
 /// frames.
 void decode(DecodeJob& job) {
-  std::vector<Page> pages;
-  std::string note;
-  int64_t stacked = 1;  // consecutive pages that ImageJ declares to be the channels of one image
-  {
-    TiffFile file(job);
-    if (file.tag<const uint8_t*>(TIFFTAG_DNGVERSION)) job.unsupported("raw sensor data (DNG)");
-    const std::string_view description = file.tag<const char*>(TIFFTAG_IMAGEDESCRIPTION, "");
-    const bool declares_imagej_stack = description.starts_with("ImageJ=") &&
-                                       description.find("\nimages=") != description.npos &&
-                                       description.find("\nimages=1\n") == description.npos;
-    if (TIFFLastDirectory(file.get()) && declares_imagej_stack)
-      note = "only the first image of an ImageJ stack without TIFF pages is read";
-    constexpr std::string_view kChannels = "\nchannels=";
-    if (const size_t at = description.find(kChannels); description.starts_with("ImageJ=") && at != description.npos)
-      std::from_chars(description.data() + at + kChannels.size(), description.data() + description.size(), stacked);
-    if (file.tag<uint32_t>(TIFFTAG_IMAGEDEPTH) > 1) job.unsupported("a volume in one page", "save one page per slice");
-    do pages.push_back(describe_page(file));
-    while (std::ssize(pages) <= kMaxFrames && file.next_page());
-    if (std::ssize(pages) > kMaxFrames) job.unsupported("more than a million pages", "split it first");
-  }
-  // The frames are the pages that are like the first full-resolution one.
-  const auto full = std::ranges::find(pages, false, &Page::reduced);
-  const Page first = full == pages.end() ? pages[0] : *full;
-  const auto is_frame = [&](const Page& page) {
-    return page.height == first.height && page.width == first.width && page.channels() == first.channels() &&
-           page.is_high_depth() == first.is_high_depth() && page.orientation == first.orientation &&
-           page.reduced == first.reduced;
-  };
+  const TiffSurvey survey = survey_pages(job);
+  const Page first = main_page(survey.pages);
   int64_t frames = 0;
-  for (const Page& page : pages) {
-    if (!is_frame(page)) continue;
+  for (const Page& page : survey.pages) {
+    if (!are_alike(page, first)) continue;
     check_supported(page, job);
-    if (page.samples > page.used_samples()) note = "extra channels of a TIFF file are not read";
     ++frames;
   }
-  if (static_cast<double>(first.height) * static_cast<double>(first.width * first.channels()) > 4. * kMaxFramePixels &&
-      first.has_bands())
+  const double values_in_page = static_cast<double>(first.height) * static_cast<double>(first.width * first.channels());
+  if (first.has_bands() && values_in_page > 4. * kMaxFramePixels)
     job.unsupported(fmt::format("more than {} values in a page", 4 * kMaxFramePixels), "cut it into tiles");
-  if (first.reduced) note = "only the preview in a TIFF file is read";
-  if (frames < std::ssize(pages))
-    note = "TIFF pages that differ from the first in size or type, such as thumbnails, are not read";
-  if (!job.start({.frames = frames,
-                  .height = first.height,
-                  .width = first.width,
-                  .channels = first.channels(),
-                  .is_high_depth = first.is_high_depth(),
-                  .note = note,
-                  .has_bands = first.has_bands(),
-                  .stacked = stacked > 0 && frames % stacked == 0 && first.channels() == 1 ? stacked : 1},
-                 kMaxPixelsPerByte, first.orientation))
-    return;
+
+  const bool pages_are_channels =
+      survey.imagej_channels > 0 && frames % survey.imagej_channels == 0 && first.channels() == 1;
+  const bool wants_frames = job.start({.frames = frames,
+                                       .height = first.height,
+                                       .width = first.width,
+                                       .channels = first.channels(),
+                                       .is_high_depth = first.is_high_depth(),
+                                       .note = unread_part_note(survey, first),
+                                       .has_bands = first.has_bands(),
+                                       .stacked = pages_are_channels ? survey.imagej_channels : 1},
+                                      kMaxPixelsPerByte, first.orientation);
+  if (!wants_frames) return;
   TiffFile file(job);
-  for (const Page& page : pages) {
-    if (is_frame(page)) job.emit(read_frame(file, page, job));
+  for (const Page& page : survey.pages) {
+    if (are_alike(page, first)) job.emit(read_frame(file, page, job));
     file.next_page();
   }
 }
