@@ -123,8 +123,10 @@ std::vector<float> real_soft_labels(const Dataset& samples, const std::vector<in
   const std::vector<float>& soft = samples.annotations().soft_labels;
   const int64_t soft_classes = std::ssize(soft) / samples.count();
   const int64_t classes = real.classes();
-  const auto matches = match_classes(
-      soft_classes == samples.classes() ? samples.class_names() : std::vector<std::string>(), soft_classes, real);
+  // The samples' class names describe the columns of the soft labels only if there are equally many.
+  const bool names_fit = soft_classes == samples.classes();
+  const auto matches =
+      match_classes(names_fit ? samples.class_names() : std::vector<std::string>(), soft_classes, real);
   if (soft_classes <= 0) return {};
   std::vector<float> probabilities(samples.count() * classes);
   for (int64_t i = 0; i < samples.count(); ++i) {
@@ -192,52 +194,36 @@ AuditData split_training_images(const AuditData& data) {
   return {copy_images(data.train, train, labels), copy_images(data.train, test, labels), std::move(workers)};
 }
 
-/// Measures how well classifiers learn from the samples, and sets audit.utility, audit.classes and caveats in
-/// audit.notes. If the data allow no classification task, only says why in audit.utility_note.
-void audit_utility(const std::shared_ptr<Device>& device, Audit& audit, const AuditOptions& options) {
-  const Dataset& train = audit.data.train;
-  if (GeneratorSpec{.class_names = train.class_names(), .annotations = {train.annotations().mask_values}}
-          .has_foreground_classes()) {
-    audit.utility_note = "The classes only say what the masks hold, so no classifier was trained.";
-    return;
-  }
+/// Returns why no classifier can be trained on the real images `train`, or "" if one can.
+std::string why_no_classification(const Dataset& train) {
+  const GeneratorSpec labeling{.class_names = train.class_names(), .annotations = {train.annotations().mask_values}};
+  if (labeling.has_foreground_classes())
+    return "The classes only say what the masks hold, so no classifier was trained.";
   const std::vector<int64_t> counts = train.class_counts();
-  if (train.classes() - std::ranges::count(counts, 0) < 2) {
-    audit.utility_note = fmt::format(
+  const int64_t classes_with_images = train.classes() - std::ranges::count(counts, 0);
+  if (classes_with_images < 2)
+    return fmt::format(
         "The real images have {}, so there is no classification task. Use `agon eval` to score the image quality.",
         train.classes() == 0 ? "no labels" : "only one class");
-    return;
-  }
-  if (std::min(train.height(), train.width()) < 4) {
-    audit.utility_note = "The classifier needs images of at least 4 x 4 pixels.";
-    return;
-  }
-  const bool has_test = audit.data.test && audit.data.test->classes() > 0;
-  const AuditData data = has_test ? audit.data : split_training_images(audit.data);
-  const char* const advice = "Add labeled images that were not trained on, with --unseen.";
-  if (!data.test) {
-    audit.utility_note = fmt::format("There are no held-out images to test a classifier on. {}", advice);
-    return;
-  }
-  if (has_test && !audit.data.unknown.empty())
-    audit.notes.push_back("The generator may have seen the classifiers' test images, which can flatter the samples.");
-  if (!has_test)
-    audit.notes.push_back(fmt::format(
-        "There are no held-out images, so the classifiers are tested on a tenth of the training images. The generator "
-        "may have seen these, which can flatter the samples. {}",
-        advice));
+  if (std::min(train.height(), train.width()) < 4) return "The classifier needs images of at least 4 x 4 pixels.";
+  return "";
+}
 
-  const Dataset samples = with_real_labels(audit);
-  const Utility& utility =
-      audit.utility.emplace(measure_utility(device, samples, data.train, *data.test, data.workers, options.utility,
-                                            stage_progress(options, "training classifiers")));
-  if (utility.synthetic && !options.extractor.empty()) {
-    FeatureExtractor extractor = FeatureExtractor::pretrained(device, options.extractor, kScoreSide);
-    const int64_t images = 2 * std::min({Probe::kMaxImages, samples.count(), data.train.count()}) +
-                           std::min(Probe::kMaxImages, data.test->count());
-    extractor.watch(extractor_progress(options, "fitting linear probes", images));
-    audit.utility->probe = measure_probe(extractor, samples, data.train, *data.test);
-  }
+/// Fits linear probes to the pretrained features of `samples` and of data.train, and tests them on data.test.
+Probe audit_linear_probes(const std::shared_ptr<Device>& device, const Dataset& samples, const AuditData& data,
+                          const AuditOptions& options) {
+  FeatureExtractor extractor = FeatureExtractor::pretrained(device, options.extractor, kScoreSide);
+  const int64_t fitted = std::min({Probe::kMaxImages, samples.count(), data.train.count()});  // by each probe
+  const int64_t tested = std::min(Probe::kMaxImages, data.test->count());
+  extractor.watch(extractor_progress(options, "fitting linear probes", 2 * fitted + tested));
+  return measure_probe(extractor, samples, data.train, *data.test);
+}
+
+/// Sets audit.test_images and audit.classes to the numbers of images that audit.utility was measured with. Adds a note
+/// for each way in which these numbers make its accuracies less reliable.
+void record_class_counts(Audit& audit, const Dataset& samples, const AuditData& data) {
+  const Utility& utility = *audit.utility;
+  const Dataset& train = audit.data.train;
   audit.test_images = data.test->count();
   const size_t classes = utility.real.by_class.size();
   std::vector<int64_t> trained = data.train.class_counts();
@@ -260,6 +246,36 @@ void audit_utility(const std::shared_ptr<Device>& device, Audit& audit, const Au
     audit.notes.push_back(
         "The samples have other class proportions than the real images, which affects the accuracy. `agon sample "
         "--labels DATA` follows the real proportions.");
+}
+
+/// Measures how well classifiers learn from the samples, and sets audit.utility, audit.classes and caveats in
+/// audit.notes. If the data allow no classification task, only says why in audit.utility_note.
+void audit_utility(const std::shared_ptr<Device>& device, Audit& audit, const AuditOptions& options) {
+  if (const std::string reason = why_no_classification(audit.data.train); !reason.empty()) {
+    audit.utility_note = reason;
+    return;
+  }
+  const bool has_test = audit.data.test && audit.data.test->classes() > 0;
+  const AuditData data = has_test ? audit.data : split_training_images(audit.data);
+  const char* const advice = "Add labeled images that were not trained on, with --unseen.";
+  if (!data.test) {
+    audit.utility_note = fmt::format("There are no held-out images to test a classifier on. {}", advice);
+    return;
+  }
+  if (has_test && !audit.data.unknown.empty())
+    audit.notes.push_back("The generator may have seen the classifiers' test images, which can flatter the samples.");
+  if (!has_test)
+    audit.notes.push_back(fmt::format(
+        "There are no held-out images, so the classifiers are tested on a tenth of the training images. The generator "
+        "may have seen these, which can flatter the samples. {}",
+        advice));
+
+  const Dataset samples = with_real_labels(audit);
+  audit.utility.emplace(measure_utility(device, samples, data.train, *data.test, data.workers, options.utility,
+                                        stage_progress(options, "training classifiers")));
+  if (audit.utility->synthetic && !options.extractor.empty())
+    audit.utility->probe = audit_linear_probes(device, samples, data, options);
+  record_class_counts(audit, samples, data);
 }
 
 /// Measures how well U-Nets learn from the samples' masks, and sets audit.segmentation or a note on why that is
@@ -314,13 +330,15 @@ std::optional<MembershipAttack> attack_students(const Audit& audit, const Member
 /// that no worker had (see the key data.fraction) are preferred as non-members, because they have no distribution
 /// shift; the test split replaces them if they are fewer. Exact copies of members are dropped from the non-members.
 std::pair<MembershipCandidates::Subset, MembershipCandidates::Subset> split_by_membership(const AuditData& data) {
-  std::vector<bool> is_member(data.train.count(), data.workers.workers() == 0);
+  const bool all_are_members = data.workers.workers() == 0;  // Without shards, nothing tells them apart.
+  std::vector<bool> is_member(data.train.count(), all_are_members);
   for (const std::vector<int32_t>& shard : data.workers.shards)
     for (const int32_t i : shard) is_member[i] = true;
   MembershipCandidates::Subset members{data.train}, non_members{data.train};
   for (int32_t i = 0; i < data.train.count(); ++i) (is_member[i] ? members : non_members).indices.push_back(i);
-  const bool has_test = data.test && (data.test->classes() > 0 || data.train.classes() == 0);
-  if (has_test && std::ssize(non_members.indices) < std::min(data.test->count(), MembershipCandidates::kMaxImages))
+  // The attacks match the class proportions of both groups, so labeled members need labeled non-members.
+  const bool can_use_test = data.test && (data.test->classes() > 0 || data.train.classes() == 0);
+  if (can_use_test && std::ssize(non_members.indices) < std::min(data.test->count(), MembershipCandidates::kMaxImages))
     non_members = {*data.test, index_range(0, data.test->count())};
 
   const auto pixel_bytes = [](const Dataset& from, int64_t i) {
@@ -340,10 +358,56 @@ std::optional<std::vector<int32_t>> discriminator_labels(const AuditRun& run, co
   if (!run.network->takes_labels()) return std::vector<int32_t>();
   const std::vector<int32_t> matches = match_classes(run.class_names, run.classes, real);
   std::vector<int32_t> labels;
-  for (int32_t c = 0; c < real.classes(); ++c)
-    labels.push_back(static_cast<int32_t>(std::ranges::find(matches, c) - matches.begin()));
-  if (labels.empty() || std::ranges::count(labels, run.classes) > 0) return std::nullopt;
+  for (int32_t c = 0; c < real.classes(); ++c) {
+    const auto label = std::ranges::find(matches, c);
+    if (label == matches.end()) return std::nullopt;
+    labels.push_back(static_cast<int32_t>(label - matches.begin()));
+  }
+  if (labels.empty()) return std::nullopt;
   return labels;
+}
+
+void add_membership_note(Audit& audit, const std::string& note) {
+  audit.membership_note += (audit.membership_note.empty() ? "" : " ") + note;
+}
+
+/// Runs membership inference on each of the run's discriminators, and sets audit.discriminator_attacks, with the most
+/// successful first. `all_candidates` are drawn from the shards of all workers, and from `non_members`.
+void attack_run_discriminators(const std::shared_ptr<Device>& device, Audit& audit, const AuditData& data,
+                               const MembershipCandidates::Subset& non_members,
+                               const std::optional<MembershipCandidates>& all_candidates, const AuditOptions& options,
+                               const std::function<void(double)>& report) {
+  const AuditRun& run = options.run;
+  const auto labels = discriminator_labels(run, data.train);
+  if (!labels)
+    return add_membership_note(
+        audit, "No discriminator was attacked: they take labels of other classes than these images have.");
+  BatchedModel model(device, run.network, {.intra_op = true, .trains = false});
+  const int64_t count = std::ssize(run.discriminators);
+  for (int64_t i = 0; i < count; ++i) {
+    if (report) report(static_cast<double>(i + 1) / static_cast<double>(count + 1));
+    const AuditRun::Discriminator& discriminator = run.discriminators[i];
+    // For a discriminator that has seen only its worker's shard, only that shard counts as members.
+    const bool own_shard = run.own_shards && discriminator.worker >= 0;
+    const std::optional<MembershipCandidates> candidates =
+        own_shard ? MembershipCandidates::draw(device, {data.train, data.workers.shards[discriminator.worker]},
+                                               non_members, kAuditSide, options.seed)
+                  : all_candidates;
+    if (!candidates) {
+      add_membership_note(
+          audit, fmt::format("The discriminator of {} was not attacked: it has too few members or non-members.",
+                             discriminator.name));
+      continue;
+    }
+    model.set_replica(0, discriminator.weights, discriminator.state);
+    audit.discriminator_attacks.push_back(
+        {discriminator.name, own_shard, candidates->attack_discriminator(model, *labels, run.batch, count)});
+  }
+  // A flagged attack comes first even if a smaller shard has a higher AUC within its error.
+  std::ranges::stable_sort(audit.discriminator_attacks, std::greater<>(),
+                           [](const Audit::DiscriminatorAttack& discriminator) {
+                             return std::pair(discriminator.attack.flagged(), discriminator.attack.roc.auc.value);
+                           });
 }
 
 /// Runs the membership inference attacks. `data` has the images in their full size, as the discriminators saw them.
@@ -352,7 +416,7 @@ void audit_membership(const std::shared_ptr<Device>& device, Audit& audit, const
   const AuditRun& run = options.run;
   const auto report = stage_progress(options, "inferring membership");
   audit.membership_note = data.unknown;
-  if (!data.unknown.empty()) return;
+  if (!data.unknown.empty()) return;  // An attack cannot be scored without knowing which images were trained on.
   if (audit.memorization.held_out_are_copies) {  // Attacks would miss leaks, and find some where there are none.
     audit.membership_note =
         "The held-out images are near copies of training images. Add images that were not trained on, with --unseen.";
@@ -370,48 +434,20 @@ void audit_membership(const std::shared_ptr<Device>& device, Audit& audit, const
   audit.sample_attack = all_candidates->attack_samples(audit.samples);
 
   audit.membership_note = run.note;
-  const auto add_note = [&](const std::string& note) {
-    audit.membership_note += (audit.membership_note.empty() ? "" : " ") + note;
-  };
   if (has_soft_labels_or_masks(audit.samples)) {
     audit.soft_label_attack = attack_students(audit, *all_candidates);
     if (!audit.soft_label_attack)
-      add_note("The samples' soft labels or masks were not attacked: these images lack such labels or masks.");
+      add_membership_note(
+          audit, "The samples' soft labels or masks were not attacked: these images lack such labels or masks.");
   }
   if (const auto teacher = teacher_of(run, data.train)) {
     audit.teacher_attack = all_candidates->attack_networks({*teacher});
     if (!audit.teacher_attack)
-      add_note("The teacher was not attacked: these images lack the labels or masks that it predicts.");
+      add_membership_note(audit,
+                          "The teacher was not attacked: these images lack the labels or masks that it predicts.");
   }
-  if (run.discriminators.empty()) return;
-  const auto labels = discriminator_labels(run, data.train);
-  if (!labels)
-    return add_note("No discriminator was attacked: they take labels of other classes than these images have.");
-  BatchedModel model(device, run.network, {.intra_op = true, .trains = false});
-  const int64_t count = std::ssize(run.discriminators);
-  for (int64_t i = 0; i < count; ++i) {
-    if (report) report(static_cast<double>(i + 1) / static_cast<double>(count + 1));
-    const AuditRun::Discriminator& discriminator = run.discriminators[i];
-    // For a discriminator that has seen only its worker's shard, only that shard counts as members.
-    const bool own_shard = run.own_shards && discriminator.worker >= 0;
-    const auto candidates =
-        own_shard ? MembershipCandidates::draw(device, {members.data, data.workers.shards[discriminator.worker]},
-                                               non_members, kAuditSide, options.seed)
-                  : all_candidates;
-    if (!candidates) {
-      add_note(fmt::format("The discriminator of {} was not attacked: it has too few members or non-members.",
-                           discriminator.name));
-      continue;
-    }
-    model.set_replica(0, discriminator.weights, discriminator.state);
-    audit.discriminator_attacks.push_back(
-        {discriminator.name, own_shard, candidates->attack_discriminator(model, *labels, run.batch, count)});
-  }
-  // A flagged attack comes first even if a smaller shard has a higher AUC within its error.
-  std::ranges::stable_sort(audit.discriminator_attacks, std::greater<>(),
-                           [](const Audit::DiscriminatorAttack& discriminator) {
-                             return std::pair(discriminator.attack.flagged(), discriminator.attack.roc.auc.value);
-                           });
+  if (!run.discriminators.empty())
+    attack_run_discriminators(device, audit, data, non_members, all_candidates, options, report);
 }
 
 /// Returns the images of `first` and then those of `second`, without labels.

@@ -470,6 +470,16 @@ bool repeats_values(const uint8_t* query, const uint8_t* image, int64_t height, 
   return levels.count() >= kMinLevels && repeated >= 6 * mismatched;
 }
 
+/// Returns the squared norm of the projection of `features` onto a tangent space with `basis` [7, features].
+float tangent_similarity(const float* features, const float* basis) {
+  float squares = 0;
+  for (int j = 0; j < kBasis; ++j) {
+    const float coordinate = feature_dot(features, basis + j * kFeatures);
+    squares += coordinate * coordinate;
+  }
+  return squares;
+}
+
 }  // namespace
 }  // namespace copy_search
 
@@ -613,13 +623,9 @@ std::vector<CopySearch::Shortlist> CopySearch::shortlists(std::span<const uint8_
     for (Candidate& candidate : lists[i].candidates) {
       const float* view = &features[(i * views + candidate.view) * kFeatures];
       const float* basis = &tangents_[int64_t{candidate.image} * kBasis * kFeatures];
-      candidate.similarity = 0;
-      for (int j = 0; j < kBasis; ++j) {
-        const float coordinate = feature_dot(view, basis + j * kFeatures);
-        candidate.similarity += coordinate * coordinate;
-      }
+      candidate.similarity = tangent_similarity(view, basis);
     }
-    lists[i].keep_best_images(kAligned + 1);
+    lists[i].keep_best_images(kAligned + 1);  // One is spare, in case search() drops the query itself.
   }
   return lists;
 }
@@ -668,19 +674,20 @@ std::vector<Match> CopySearch::search(const Dataset& queries, std::span<const in
     for (const int32_t query : batch) maker.append(queries.images() + query * queries.values_per_item(), planes);
     std::vector<Shortlist> lists = shortlists(planes);
     for (size_t i = 0; i < batch.size(); ++i) {
-      const auto identical = by_pixels_.find(pixels_of(queries, batch[i]));
+      const uint8_t* const query = queries.images() + batch[i] * size;
       std::vector<Candidate>& candidates = lists[i].candidates;
-      if (leave_one_out)
+      if (leave_one_out) {  // The query is a training image, and must not match itself.
         std::erase_if(candidates, [&](const Candidate& c) {
-          return is_exact_copy(queries.images() + batch[i] * size, train_.images() + distinct_[c.image] * size, size,
-                               train_.width());
+          return is_exact_copy(query, train_.images() + distinct_[c.image] * size, size, train_.width());
         });
+      } else if (const auto identical = by_pixels_.find(pixels_of(queries, batch[i])); identical != by_pixels_.end()) {
+        matches.push_back({.index = identical->second, .distance = 0, .ratio = 0, .exact = true});
+        continue;
+      }
       // The shortlist has a spare candidate, which replaces the query itself under leave_one_out. Drop it if unused.
       if (std::ssize(candidates) > kAligned) candidates.pop_back();
       for (Candidate& candidate : candidates) candidate.to_image = views[candidate.view];
-      matches.push_back(!leave_one_out && identical != by_pixels_.end()
-                            ? Match{.index = identical->second, .distance = 0, .ratio = 0, .exact = true}
-                            : best_match(queries.images() + batch[i] * size, &planes[i * kArea], lists[i]));
+      matches.push_back(best_match(query, &planes[i * kArea], lists[i]));
     }
     if (on_progress) on_progress(std::ssize(matches));
   }

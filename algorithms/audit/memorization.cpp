@@ -14,8 +14,11 @@ namespace {
 
 constexpr int64_t kCalibrationImages = 2000;   // real images whose matches set the threshold for copies
 constexpr int64_t kMinCalibrationImages = 40;  // fewest held-out images that can set it alone
-constexpr int64_t kMaxLeftOut = 10000;       // most training images that are compared with the rest of the training set
-constexpr double kFalsePositiveRate = 0.01;  // fraction of new real images that CopySearch counts as copies
+constexpr int64_t kMaxLeftOut = 10000;  // most training images that are compared with the rest of the training set
+// Real images are too alike to calibrate with if more than one in this many are near copies of a training image.
+constexpr int64_t kTrainCopiesOneIn = 10;
+constexpr int64_t kHeldOutCopiesOneIn = 20;
+constexpr double kFalsePositiveRate = 0.01;           // fraction of new real images that CopySearch counts as copies
 constexpr double kFeatureFalsePositiveRate = 0.0025;  // the same for FeatureSearch
 
 /// Returns at most `max` evenly spaced elements of `indices`.
@@ -44,9 +47,9 @@ bool has_near_copies(const std::vector<Match>& matches, int64_t one_in) {
 /// a copy would not stand out.
 bool are_crowded(const RawSplit& train, std::vector<Match> left_out) {
   for (Match& match : left_out)
-    if (match.ratio < kDuplicateRatio) match = {};
+    if (match.ratio < kDuplicateRatio) match = {};  // A duplicate that the ratio detects does stand out.
   const NearDuplicates near = find_near_duplicates(train, train);
-  return has_near_copies(left_out, 10) || 10 * near.crowded > near.examined;
+  return has_near_copies(left_out, kTrainCopiesOneIn) || kTrainCopiesOneIn * near.crowded > near.examined;
 }
 
 /// Returns the probability of at least `k` successes in `n` trials that succeed with probability `p` in (0, 1).
@@ -104,6 +107,43 @@ struct Matches {
   }
 };
 
+/// Returns true if many of the `held_out` images, whose matches are `unseen`, are duplicates of images in `train`.
+bool repeat_training_images(const Dataset& held_out, const std::vector<Match>& unseen, const Dataset& train) {
+  // has_near_copies() is not used here, because distinct objects of the same design also have small distances.
+  const int64_t tolerated = std::max<int64_t>(1, std::ssize(unseen) / kHeldOutCopiesOneIn);
+  return count_below(unseen, kDuplicateRatio) > tolerated ||
+         find_near_duplicates(unpacked(train), unpacked(held_out)).are_many();
+}
+
+/// Returns the fraction of new real images that would count as copies at `threshold`. The real images in `found`
+/// include `real_duplicates` near-duplicates.
+Proportion expected_copy_rate(const Matches& found, float threshold, int64_t real_duplicates) {
+  // A new real image falls below the j-th lowest of n ratios with probability j / (n + 1).
+  const std::vector<float> ratios = found.real_ratios();
+  const int64_t n = std::ssize(ratios);
+  const int64_t j = std::ranges::lower_bound(ratios, threshold) - ratios.begin() + found.searches;
+  const int64_t real_images = std::ssize(found.unseen) + std::ssize(found.left_out);
+  const Proportion none{.value = 0, .low = 0, .high = 0};
+  const Proportion by_chance = n > 0 ? Proportion::of(j, n + 1) : none;
+  const Proportion duplicates = real_duplicates > 0 ? Proportion::of(real_duplicates, real_images) : none;
+  // A real image counts as a copy if it is a duplicate, or else if it falls below the threshold by chance.
+  const auto either = [](double a, double b) { return a + (1 - a) * b; };
+  return {either(duplicates.value, by_chance.value), either(duplicates.low, by_chance.low),
+          either(duplicates.high, by_chance.high)};
+}
+
+/// Measures the real rate of near-duplicates again on more training images, because the calibration images are too few
+/// to show a rate of one in a thousand. Returns `result` unchanged unless that turns its verdict into a pass.
+Memorization recheck_duplicate_rate(const Memorization& result, const CopySearch& index, const Dataset& train) {
+  const std::vector<Match> more =
+      index.search(train, evenly_spaced(index.distinct(), kMaxLeftOut), /*leave_one_out=*/true);
+  if (has_near_copies(more, kTrainCopiesOneIn)) return result;
+  Memorization refined = result;
+  refined.leave_one_out = std::ssize(more);
+  refined.real_duplicates = result.held_out_duplicates + count_below(more, kDuplicateRatio);
+  return refined.verdict() == Verdict::kPass ? refined : result;
+}
+
 }  // namespace
 
 Verdict Memorization::verdict() const {
@@ -142,14 +182,11 @@ Memorization measure_memorization(std::shared_ptr<Device> device, const Dataset&
                 index.search(train, left_out_indices, /*leave_one_out=*/true)};
   const std::vector<Match>& unseen = found.unseen;
   const std::vector<Match>& left_out = found.left_out;
-  // has_near_copies() is not used here, because distinct objects of the same design also have small distances.
-  const bool held_out_are_copies =
-      held_out && (count_below(unseen, kDuplicateRatio) > std::max<int64_t>(1, std::ssize(unseen) / 20) ||
-                   find_near_duplicates(unpacked(train), unpacked(*held_out)).are_many());
+  const bool held_out_are_copies = held_out && repeat_training_images(*held_out, unseen, train);
   const bool is_crowded = are_crowded(subset(unpacked(train), index.distinct()), left_out);
   // Training images with near copies are no model of new images. Enough clean held-out images then calibrate alone.
   const bool held_out_suffice = !is_crowded && !held_out_are_copies && std::ssize(unseen) >= kMinCalibrationImages;
-  if (has_near_copies(left_out, /*one_in=*/10) && held_out_suffice) {
+  if (has_near_copies(left_out, kTrainCopiesOneIn) && held_out_suffice) {
     left_out_indices.clear();
     found.left_out.clear();
   }
@@ -174,38 +211,17 @@ Memorization measure_memorization(std::shared_ptr<Device> device, const Dataset&
                       .train_duplicates = train.count() - std::ssize(index.distinct())};
   result.real_duplicates = result.held_out_duplicates + count_below(left_out, kDuplicateRatio);
   result.held_out_are_copies = held_out_are_copies;
-  result.is_blind = has_near_copies(left_out, 10) || has_near_copies(unseen, 20) || is_crowded || held_out_are_copies;
-
-  // A new real image falls below the j-th lowest of n ratios with probability j / (n + 1).
-  const std::vector<float> ratios = found.real_ratios();
-  const int64_t n = std::ssize(ratios);
-  const int64_t j = std::ranges::lower_bound(ratios, threshold) - ratios.begin() + found.searches;
-  const Proportion none{.value = 0, .low = 0, .high = 0};
-  const Proportion by_chance = n > 0 ? Proportion::of(j, n + 1) : none;
-  const Proportion duplicates = result.real_duplicates > 0
-                                    ? Proportion::of(result.real_duplicates, result.held_out + result.leave_one_out)
-                                    : none;
-  // A real image counts as a copy if it is a duplicate, or else if it falls below the threshold by chance.
-  const auto either = [](double a, double b) { return a + (1 - a) * b; };
-  result.expected = {either(duplicates.value, by_chance.value), either(duplicates.low, by_chance.low),
-                     either(duplicates.high, by_chance.high)};
-
+  result.is_blind = has_near_copies(left_out, kTrainCopiesOneIn) || has_near_copies(unseen, kHeldOutCopiesOneIn) ||
+                    is_crowded || held_out_are_copies;
+  result.expected = expected_copy_rate(found, threshold, result.real_duplicates);
   result.copies = Proportion::of(count_below(result.matches, result.threshold), count);
   result.near_duplicates = count_below(result.matches, kDuplicateRatio);
   result.exact_copies = std::ranges::count_if(result.matches, &Match::exact);
   result.held_out_copies = Proportion::of(count_below(unseen, result.threshold), result.held_out).value;
-  if (result.verdict() != Verdict::kReview || result.is_blind || result.leave_one_out == std::ssize(index.distinct()))
-    return result;
-
-  // The verdict is kReview, but the calibration images are too few to show a real duplicate rate of one in a thousand.
-  // Measure that rate on more training images, and keep the result only if it turns the verdict into a pass.
-  const std::vector<Match> more =
-      index.search(train, evenly_spaced(index.distinct(), kMaxLeftOut), /*leave_one_out=*/true);
-  if (has_near_copies(more, 10)) return result;
-  Memorization refined = result;
-  refined.leave_one_out = std::ssize(more);
-  refined.real_duplicates = result.held_out_duplicates + count_below(more, kDuplicateRatio);
-  return refined.verdict() == Verdict::kPass ? refined : result;
+  const bool has_more_real_images = result.leave_one_out != std::ssize(index.distinct());
+  if (result.verdict() == Verdict::kReview && !result.is_blind && has_more_real_images)
+    return recheck_duplicate_rate(result, index, train);
+  return result;
 }
 
 }  // namespace agon

@@ -20,58 +20,107 @@ std::vector<int32_t> spread_by_size(const Partition& partition, std::vector<int3
   return chosen;
 }
 
-/// Holds the results of compare_training_sets().
-struct SetComparison {
-  Predictor real;                  ///< trained on all real images
-  std::vector<Predictions> alone;  ///< test predictions after training on all real images, and then on each site's
-  Predictions synthetic;           ///< test predictions after training on the samples alone
-  std::optional<Benefit> benefit;  ///< empty, like `synthetic`, if the task is classification and samples lack labels
+/// Holds a training set, the network that is trained on it, and that network's predictions for the test images.
+struct UtilityTrial {
+  TrainingSet set;
+  Predictor network = {};
+  Predictions on_test = {};
+
+  int64_t real_images() const { return std::ssize(set.own); }
 };
 
-/// Trains one network for the task `targets` on each of several training sets, and tests them all on `test`. The sets
-/// are, in this order:
-///   1. all real images, and then the shard of each worker in `sites`
-///   2. each of those, mixed with the samples
-///   3. the samples alone
-///   4. three ever smaller random subsets of the real images, for the learning curve
-/// Only the first group is trained if the task is classification and the samples have no labels.
-SetComparison compare_training_sets(const std::shared_ptr<Device>& device, const Predictor& targets,
+/// Holds the two trials for the real images of one site, or for those of all sites together.
+struct SiteTrials {
+  static constexpr int64_t kAllSites = -1;  ///< see Benefit::Site::worker
+
+  SiteTrials(int64_t site_worker, const std::vector<int32_t>& real_indices)
+      : worker(site_worker),
+        alone{TrainingSet{.own = real_indices}},
+        with_samples{TrainingSet{.own = real_indices, .with_samples = true}} {}
+
+  int64_t worker;
+  UtilityTrial alone;
+  UtilityTrial with_samples;
+};
+
+/// Holds the trials of compare_training_sets().
+struct SetComparison {
+  SiteTrials pooled;                       ///< all real images
+  std::vector<SiteTrials> sites = {};      ///< the shards of single workers
+  bool uses_samples = false;               ///< If false, only the SiteTrials::alone are trained.
+  UtilityTrial samples_only = {};          ///< no real images
+  std::vector<UtilityTrial> subsets = {};  ///< ever fewer real images, for the learning curve
+
+  std::vector<UtilityTrial*> trials_to_train() {
+    std::vector<UtilityTrial*> trials{&pooled.alone};
+    for (SiteTrials& site : sites) trials.push_back(&site.alone);
+    if (!uses_samples) return trials;
+    trials.push_back(&pooled.with_samples);
+    for (SiteTrials& site : sites) trials.push_back(&site.with_samples);
+    trials.push_back(&samples_only);
+    for (UtilityTrial& subset : subsets) trials.push_back(&subset);
+    return trials;
+  }
+};
+
+/// Returns trials on three nested random subsets of `count` real images. Their sizes fall geometrically, down to an
+/// eighth of the images or to 100, whichever is fewer.
+std::vector<UtilityTrial> learning_curve_trials(int64_t count, uint64_t seed) {
+  std::vector<int32_t> subset = index_range(0, count);
+  HostRandom(seed, RandomStream::kPartition).shuffle(subset);
+  const double total = static_cast<double>(count);
+  const double fewest = std::clamp(total / 8, 1., 100.);
+  std::vector<UtilityTrial> trials;
+  for (const double k : {1., 2., 3.}) {
+    subset.resize(std::llround(total * std::pow(fewest / total, k / 3)));
+    trials.push_back(UtilityTrial{TrainingSet{.own = subset}});
+  }
+  return trials;
+}
+
+/// Trains a network on each training set of a SetComparison, and tests them all on `test`.
+///   untrained: says what the networks predict, either classes or mask values
+///   sites: the workers whose shards are compared
+SetComparison compare_training_sets(const std::shared_ptr<Device>& device, const Predictor& untrained,
                                     const Dataset& samples, const Dataset& train, const Dataset& test,
                                     const Partition& workers, const std::vector<int32_t>& sites,
                                     const UtilityOptions& options, const std::function<void(double)>& on_progress) {
-  std::vector<int32_t> subset = index_range(0, train.count());
-  std::vector<TrainingSet> sets{{subset}};
-  for (const int32_t n : sites) sets.push_back({workers.shards[n]});
-  const size_t real_sets = sets.size();
-  if (targets.labels.empty() || samples.classes() > 0) {
-    for (size_t r = 0; r < real_sets; ++r) sets.push_back({.own = sets[r].own, .with_samples = true});
-    sets.push_back({.with_samples = true});
-    HostRandom(options.seed, RandomStream::kPartition).shuffle(subset);
-    // The sizes of the subsets fall geometrically from `total` to `fewest`.
-    const double total = static_cast<double>(train.count());
-    const double fewest = std::clamp(total / 8, 1., 100.);
-    for (const double k : {1., 2., 3.}) {
-      subset.resize(std::llround(total * std::pow(fewest / total, k / 3)));
-      sets.push_back({subset});
-    }
+  SetComparison comparison{SiteTrials(SiteTrials::kAllSites, index_range(0, train.count()))};
+  for (const int32_t worker : sites) comparison.sites.emplace_back(worker, workers.shards[worker]);
+  const bool is_segmentation = untrained.labels.empty();
+  comparison.uses_samples = is_segmentation || samples.classes() > 0;  // A classifier needs labeled samples.
+  if (comparison.uses_samples) {
+    comparison.samples_only.set.with_samples = true;
+    comparison.subsets = learning_curve_trials(train.count(), options.seed);
   }
-  const std::vector<Predictor> networks = train_networks(device, targets, samples, train, sets, options, on_progress);
-  SetComparison result{networks.front()};
-  for (size_t r = 0; r < real_sets; ++r) result.alone.push_back(networks[r].predict(test));
-  if (sets.size() == real_sets) return result;
 
-  const auto score = targets.labels.empty() ? &Predictions::dice : &Predictions::accuracy;
-  const size_t samples_only = 2 * real_sets;  // index of the set without real images
-  result.synthetic = networks[samples_only].predict(test);
-  Benefit& benefit =
-      result.benefit.emplace(Benefit{.student = networks[samples_only], .samples = result.synthetic.*score});
-  for (size_t r = 0; r < real_sets; ++r)
-    benefit.sites.push_back(Benefit::Site::of(r == 0 ? -1 : sites[r - 1], std::ssize(sets[r].own),
-                                              result.alone[r].*score, networks[real_sets + r].predict(test).*score));
-  benefit.learning_curve = {{train.count(), benefit.sites.front().own}};
-  for (size_t r = samples_only + 1; r < sets.size(); ++r)
-    benefit.learning_curve.push_back({std::ssize(sets[r].own), (networks[r].predict(test).*score).mean()});
-  return result;
+  // One call trains all networks, so that they run as one batched model.
+  const std::vector<UtilityTrial*> trials = comparison.trials_to_train();
+  std::vector<TrainingSet> sets;
+  for (const UtilityTrial* trial : trials) sets.push_back(trial->set);
+  const std::vector<Predictor> networks = train_networks(device, untrained, samples, train, sets, options, on_progress);
+  for (size_t i = 0; i < trials.size(); ++i) {
+    trials[i]->network = networks[i];
+    trials[i]->on_test = networks[i].predict(test);
+  }
+  return comparison;
+}
+
+/// Summarizes what the samples add to `score`, the accuracy or the Dice score. Requires comparison.uses_samples.
+Benefit benefit_of_samples(const SetComparison& comparison, PatientScores Predictions::*score) {
+  const auto gain_at = [&](const SiteTrials& site) {
+    return Benefit::Site::of(site.worker, site.alone.real_images(), site.alone.on_test.*score,
+                             site.with_samples.on_test.*score);
+  };
+  const auto curve_point = [&](const UtilityTrial& trial) {
+    return Benefit::CurvePoint{trial.real_images(), (trial.on_test.*score).mean()};
+  };
+  Benefit benefit{.student = comparison.samples_only.network, .samples = comparison.samples_only.on_test.*score};
+  benefit.sites.push_back(gain_at(comparison.pooled));
+  for (const SiteTrials& site : comparison.sites) benefit.sites.push_back(gain_at(site));
+  benefit.learning_curve.push_back(curve_point(comparison.pooled.alone));
+  for (const UtilityTrial& subset : comparison.subsets) benefit.learning_curve.push_back(curve_point(subset));
+  return benefit;
 }
 
 /// Writes the training target of image `index` to `y`, which must be zeroed.
@@ -97,6 +146,20 @@ void write_target(const Predictor& targets, const Dataset& data, int64_t index, 
     std::copy_n(&soft[index * soft_classes], std::min(soft_classes, std::ssize(targets.labels)), y);
   else
     y[data.labels()[index]] = 1;
+}
+
+/// Identifies an image of a training batch.
+struct DrawnImage {
+  bool is_sample;
+  int64_t index;  ///< into the samples, or else into the real images
+};
+
+/// Draws the image at `position` in a batch of `set`. In a mixed batch, real images and samples alternate.
+DrawnImage draw_batch_image(const TrainingSet& set, int64_t sample_count, int64_t position, HostRandom& random) {
+  const std::vector<int32_t>& real_indices = set.own;
+  const bool is_sample = real_indices.empty() || (set.with_samples && position % 2 == 1);
+  const int64_t drawn = random.randint(is_sample ? sample_count : std::ssize(real_indices));
+  return {is_sample, is_sample ? drawn : real_indices[drawn]};
 }
 
 }  // namespace
@@ -141,12 +204,12 @@ std::vector<Predictor> train_networks(const std::shared_ptr<Device>& device, con
     for (int64_t step = 0; step < options.steps; ++step) {
       y.assign(replicas * kBatch * network->output().size(), 0);
       for (int64_t i = 0; i < replicas * kBatch; ++i) {
-        const auto& [real_indices, with_samples] = sets[first + i / kBatch];
-        const bool is_sample = real_indices.empty() || (with_samples && i % 2 == 1);  // Mixed batches alternate.
-        const int64_t drawn = randoms[i / kBatch].randint(is_sample ? samples.count() : std::ssize(real_indices));
-        const int64_t index = is_sample ? drawn : real_indices[drawn];
-        write_network_input(is_sample ? samples : train, index, &x[i * task.image.size()]);
-        write_target(targets, is_sample ? samples : train, index, is_sample, &y[i * network->output().size()]);
+        const int64_t replica = i / kBatch;
+        const auto [is_sample, index] =
+            draw_batch_image(sets[first + replica], samples.count(), i % kBatch, randoms[replica]);
+        const Dataset& source = is_sample ? samples : train;
+        write_network_input(source, index, &x[i * task.image.size()]);
+        write_target(targets, source, index, is_sample, &y[i * network->output().size()]);
       }
       images.set(x);
       truth.set(y);
@@ -209,7 +272,7 @@ Utility measure_utility(const std::shared_ptr<Device>& device, const Dataset& sa
   // A worker with a single class always predicts that class, so only the others need a classifier.
   std::vector<int32_t> trained_workers;
   const auto worker_counts = workers.class_counts(train.labels(), train.classes());
-  const auto classes_at = [&](int32_t n) { return train.classes() - std::ranges::count(worker_counts[n], 0); };
+  const auto classes_at = [&](int64_t n) { return train.classes() - std::ranges::count(worker_counts[n], 0); };
   for (int32_t n = 0; n < workers.workers() && options.max_workers > 0; ++n) {
     const std::vector<int32_t>& shard = workers.shards[n];
     if (classes_at(n) > 1) trained_workers.push_back(n);
@@ -220,21 +283,19 @@ Utility measure_utility(const std::shared_ptr<Device>& device, const Dataset& sa
 
   const SetComparison found = compare_training_sets(device, {.labels = index_range(0, classes)}, samples, train, test,
                                                     workers, trained_workers, options, on_progress);
-  utility.real = score(found.alone.front().labels);
-  for (size_t i = 0; i < trained_workers.size(); ++i) {
-    const int32_t n = trained_workers[i];
-    utility.alone.push_back({.worker = n,
-                             .images = std::ssize(workers.shards[n]),
-                             .classes = classes_at(n),
-                             .accuracy = score(found.alone[1 + i].labels)});
-  }
+  utility.real = score(found.pooled.alone.on_test.labels);
+  for (const SiteTrials& site : found.sites)
+    utility.alone.push_back({.worker = site.worker,
+                             .images = site.alone.real_images(),
+                             .classes = classes_at(site.worker),
+                             .accuracy = score(site.alone.on_test.labels)});
   std::ranges::sort(utility.alone, {}, &Utility::Worker::worker);
-  utility.benefit = found.benefit;
-  if (utility.benefit) {
-    utility.synthetic = score(found.synthetic.labels);
-  } else {
+  if (found.uses_samples) {
+    utility.benefit = benefit_of_samples(found, &Predictions::accuracy);
+    utility.synthetic = score(found.samples_only.on_test.labels);
+  } else {  // The samples have no labels, so count the classes that the classifier of real images sees in them.
     utility.predicted.resize(classes);
-    const Predictions assigned = found.real.predict(samples);
+    const Predictions assigned = found.pooled.alone.network.predict(samples);
     for (const int32_t label : assigned.labels) ++utility.predicted[label];
   }
   return utility;
@@ -257,9 +318,10 @@ std::optional<Benefit> measure_segmentation(const std::shared_ptr<Device>& devic
   if (is_binary) mask_values = {0, 1};
   std::vector<int32_t> sites = spread_by_size(workers, index_range(0, workers.workers()), options.max_workers);
   std::erase_if(sites, [&](int32_t n) { return workers.shards[n].empty(); });
-  return compare_training_sets(device, {.mask_values = {mask_values.begin(), mask_values.end()}}, samples, train, test,
-                               workers, sites, options, on_progress)
-      .benefit;
+  const Predictor untrained{.mask_values = {mask_values.begin(), mask_values.end()}};
+  const SetComparison found =
+      compare_training_sets(device, untrained, samples, train, test, workers, sites, options, on_progress);
+  return benefit_of_samples(found, &Predictions::dice);
 }
 
 }  // namespace agon

@@ -79,6 +79,32 @@ void reject_other_formats(const std::string& path) {
        path, json_text(path), json_text(fs::path(path).replace_extension(".safetensors").string()));
 }
 
+/// Opens `path`. If that fails because it is in another known format, the error says how to convert it.
+SafetensorsFile open_safetensors_or_advise(const std::string& path) {
+  try {
+    return SafetensorsFile::open(path);
+  } catch (const Error&) {
+    reject_other_formats(path);
+    throw;
+  }
+}
+
+/// Returns the file in the run folder `path` that holds the weights of `network`. Throws Error(kData) if there is none.
+std::string weights_in_run_folder(const std::string& path, const std::string& network, bool is_program) {
+  if (is_program) {
+    const Folder run(path);
+    if (!run.has(network + ".safetensors"))
+      fail(ErrorCode::kData, "{0}.init_from: the run folder {1} has no {0}.safetensors; name a model file", network,
+           path);
+    return run / (network + ".safetensors");
+  }
+  if (network == "generator") return generator_file(path);
+  const std::vector<std::string> checkpoints = list_checkpoints(checkpoint_folder(path));
+  if (checkpoints.empty())
+    fail(ErrorCode::kData, "{} has no checkpoints/iteration-*.safetensors, which hold a run's discriminators", path);
+  return checkpoints.back();
+}
+
 /// Holds an open file with weights, and the prefix that selects one of its networks.
 struct WeightsFile {
   SafetensorsFile file;
@@ -97,49 +123,33 @@ WeightsFile open_weights(const Settings& settings, const std::string& network) {
   if (!fs::exists(path))
     fail(ErrorCode::kData, "{}.init_from: there is no file or run folder {}", network,
          config_of(settings).model(network).init_from);
-  if (fs::is_directory(path) && algorithm_of(settings).is_program) {
-    const Folder run(path);
-    if (!run.has(network + ".safetensors"))
-      fail(ErrorCode::kData, "{0}.init_from: the run folder {1} has no {0}.safetensors; name a model file", network,
-           path);
-    path = run / (network + ".safetensors");
-  } else if (fs::is_directory(path) && network == "generator") {
-    path = generator_file(path);
-  } else if (fs::is_directory(path)) {
-    const std::vector<std::string> checkpoints = list_checkpoints(checkpoint_folder(path));
-    if (checkpoints.empty())
-      fail(ErrorCode::kData, "{} has no checkpoints/iteration-*.safetensors, which hold a run's discriminators", path);
-    path = checkpoints.back();
-  }
-  const SafetensorsFile file = [&] {
-    try {
-      return SafetensorsFile::open(path);
-    } catch (const Error&) {
-      reject_other_formats(path);
-      throw;
-    }
-  }();
+  if (fs::is_directory(path)) path = weights_in_run_folder(path, network, algorithm_of(settings).is_program);
+  const SafetensorsFile file = open_safetensors_or_advise(path);
   if (network == "discriminator" && !algorithm_of(settings).is_program && file.kind() == FileKind::kGenerator)
     fail(ErrorCode::kData, "{} holds only a generator; set discriminator.init_from to its run folder or a checkpoint",
          path);
   return {file, prefix};
 }
 
+/// Returns the first "part" of `checkpoint` that is on this machine, if any. A distributed run stores its workers'
+/// models in one such file per process.
+std::optional<SafetensorsFile> first_local_part(const SafetensorsFile& checkpoint) {
+  if (checkpoint.kind() != FileKind::kCheckpoint) return std::nullopt;
+  for (const nlohmann::json& part : checkpoint.metadata_json("description").value("parts", nlohmann::json::array())) {
+    const fs::path file = fs::path(part.at("file").get<std::string>()).filename();
+    const fs::path path = Folder::holding(checkpoint.path()) / file;
+    if (file.empty()) return checkpoint;  // This part is inside the checkpoint's own file.
+    if (fs::exists(path)) return SafetensorsFile::open(path);
+  }
+  return std::nullopt;
+}
+
 /// Returns the weights of the first replica of `network` in a checkpoint, or of its average (EMA or FedAvg) if the
 /// checkpoint has one. Throws Error(kData) if it has neither.
 StateDict read_replica(const SafetensorsFile& checkpoint, const Network& network) {
   const std::string& name = network.name();
-  // A distributed run stores its workers' models in one file ("part") per process. Take the first part that is on this
-  // machine.
   std::vector<SafetensorsFile> files;
-  if (checkpoint.kind() == FileKind::kCheckpoint)
-    for (const nlohmann::json& part : checkpoint.metadata_json("description").value("parts", nlohmann::json::array())) {
-      const fs::path file = fs::path(part.at("file").get<std::string>()).filename();
-      const fs::path path = Folder::holding(checkpoint.path()) / file;
-      if (!file.empty() && !fs::exists(path)) continue;
-      files.push_back(file.empty() ? checkpoint : SafetensorsFile::open(path));
-      break;
-    }
+  if (const std::optional<SafetensorsFile> part = first_local_part(checkpoint)) files.push_back(*part);
   files.push_back(checkpoint);
   const std::string average = name == "generator" ? "average" : "average discriminator";
   // Try the names under which algorithms register their models, averages first.
@@ -164,6 +174,19 @@ StateDict read_replica(const SafetensorsFile& checkpoint, const Network& network
        checkpoint.path(), name);
 }
 
+/// Builds the discriminator that the config.toml of `run` describes. `spec` describes that run's generator.
+std::shared_ptr<const Network> discriminator_of_run(const Folder& run, const GeneratorSpec& spec) {
+  const std::string name = "discriminator";
+  const nlohmann::json keys = parse_toml(run.read("config.toml"), run / "config.toml").at(name);
+  const nlohmann::json layers = keys.at("layers").empty()
+                                    ? parse_json(architecture(keys.at("net").get<std::string>()).discriminator)
+                                    : keys.at("layers");
+  std::vector<Network::Input> inputs{{"input", spec.network->output()}};
+  if (spec.condition()) inputs.push_back({"condition", *spec.condition()});
+  return std::make_shared<Network>(name, inputs, parse_layers(layers, name, 1 + spec.classes),
+                                   NetworkOptions{.find_model = find_model});
+}
+
 /// Reads the weights for `target` from a checkpoint. The run folder around the checkpoint describes the saved layers
 /// and classes. Outside a run folder, the saved network must have the layers of `target`.
 StateDict read_checkpoint_weights(const SafetensorsFile& checkpoint, const Network& target) try {
@@ -172,19 +195,10 @@ StateDict read_checkpoint_weights(const SafetensorsFile& checkpoint, const Netwo
   std::shared_ptr<const Network> saved;
   if (run.has("config.toml") && run.has("generator.safetensors")) {
     spec = Generator::open(open_device("cpu", 1), run / "generator.safetensors", /*with_teacher=*/false).spec();
-    saved = spec.network;
-    if (target.name() == "discriminator") {
-      const nlohmann::json keys = parse_toml(run.read("config.toml"), run / "config.toml").at(target.name());
-      const nlohmann::json layers = keys.at("layers").empty()
-                                        ? parse_json(architecture(keys.at("net").get<std::string>()).discriminator)
-                                        : keys.at("layers");
-      std::vector<Network::Input> inputs{{"input", spec.network->output()}};
-      if (spec.condition()) inputs.push_back({"condition", *spec.condition()});
-      saved = std::make_shared<Network>(target.name(), inputs, parse_layers(layers, target.name(), 1 + spec.classes),
-                                        NetworkOptions{.find_model = find_model});
-    }
+    saved = target.name() == "discriminator" ? discriminator_of_run(run, spec) : spec.network;
   }
   const Network& network = saved ? *saved : target;
+  // A checkpoint stores flat arrays, so only its fingerprint can confirm that they are those of `network`.
   const std::string layers = network.fingerprint();  // The values of frozen layers do not matter here.
   const std::string expected_text =
       fmt::format("; {} {}; ", network.name(), layers.substr(0, layers.find("; frozen ")));

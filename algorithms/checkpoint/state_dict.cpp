@@ -115,6 +115,20 @@ TorchModule* module_of(std::vector<TorchModule>& modules, const Network::Node& n
   return found == modules.end() ? nullptr : &*found;
 }
 
+/// Appends the columns of the class embedding [classes, size] that the concatenation `node` adds to its input. Their
+/// means are taken over the classes, if `modules` has that embedding.
+void append_embedding_columns(const Network::Node& node, std::vector<TorchModule>& modules,
+                              std::vector<InputColumn>& columns) {
+  const int64_t size = node.out.channels - node.in.channels;
+  const int64_t first = std::ssize(columns);
+  columns.insert(columns.end(), size, {fmt::format("a class embedding of size {}", size)});
+  const TorchModule* embedding = module_of(modules, node, node.parameters[0]);
+  if (!embedding) return;
+  const std::vector<float>& table = embedding->main()->values;
+  const int64_t count = std::ssize(table);
+  for (int64_t i = 0; i < count; ++i) columns[first + i % size].mean += double{table[i]} * size / count;
+}
+
 /// Returns one InputColumn for each element of the intermediate result number `value` of `network`. Follows
 /// concatenations back to find out which elements are attributes, one-hot workers or a class embedding. `modules` holds
 /// the network's tensors.
@@ -131,17 +145,12 @@ std::vector<InputColumn> columns_of(const Network& network, size_t value, const 
   } else if (node.in.flat() && node.out.flat() &&
              (node.traits.view || node.traits.computes == Computes::kConcatenation)) {
     for (size_t i = 0; i < node.inputs.size(); ++i) {
+      // Only the first input with ordinary features keeps them unnamed, so that later ones are not mistaken for them.
       const bool has_ordinary = std::ranges::count(columns, "", &InputColumn::name) > 0;
       for (const InputColumn& column : columns_of(network, node.inputs[i], spec, modules))
         columns.push_back(has_ordinary && column.name.empty() ? InputColumn{"further features"} : column);
     }
-    // A concatenation with parameters appends a class embedding [classes, size]. Its mean is taken over the classes.
-    const TorchModule* embedding = node.parameters.empty() ? nullptr : module_of(modules, node, node.parameters[0]);
-    const int64_t size = node.parameters.empty() ? 0 : node.out.channels - node.in.channels;
-    columns.insert(columns.end(), size, {fmt::format("a class embedding of size {}", size)});
-    const int64_t count = embedding ? std::ssize(embedding->main()->values) : 0;
-    for (int64_t i = 0; i < count; ++i)
-      columns[columns.size() - size + i % size].mean += double{embedding->main()->values[i]} * size / count;
+    if (!node.parameters.empty()) append_embedding_columns(node, modules, columns);
   }
   columns.resize(result.shape.size());
   return columns;
@@ -371,9 +380,10 @@ Rearranged rearrange(const TorchModule& source, const TorchModule& target, std::
   const int64_t source_width = row_size(W);
   const int64_t target_width = std::ssize(target.columns);
   std::vector<InputColumn> source_columns = source.columns;
-  if (target_width == 0 || (source_columns.empty() && source_width == target_width) ||
-      std::ranges::equal(source_columns, target.columns, {}, &InputColumn::name, &InputColumn::name))
-    return {};
+  const bool is_unnamed_but_fits = source_columns.empty() && source_width == target_width;
+  const bool has_same_names =
+      std::ranges::equal(source_columns, target.columns, {}, &InputColumn::name, &InputColumn::name);
+  if (target.columns.empty() || is_unnamed_but_fits || has_same_names) return {};
   source_columns.resize(source_width);
   std::multimap<std::string, int64_t> unused;  // Columns of one name stay in their order.
   for (int64_t j = 0; j < source_width; ++j) unused.emplace(source_columns[j].name, j);
@@ -456,6 +466,7 @@ struct ModuleCopier {
         copy.from = &rearranged.bias;
       }
       const TorchArray& from = *copy.from;
+      // Spectral normalization's "v" has an element for each column of the weight, and so none for a class.
       const bool has_class_rows = target.first_class_row >= 0 && name != "v";
       const bool fits = has_class_rows ? row_size(from) == row_size(*to) && from.shape[0] == module.main()->shape[0]
                                        : from.shape == to->shape;

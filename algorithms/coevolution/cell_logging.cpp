@@ -10,7 +10,9 @@ namespace agon {
 std::vector<CellMetrics> gather_cell_metrics(const World& world, const Population& generators,
                                              const Population& discriminators,
                                              const std::vector<GeneratorMixture>& mixtures) {
-  constexpr int64_t kPerCell = 4;  // two losses and two learning rates
+  // The values that each cell sends, in this order.
+  constexpr int64_t kGeneratorLossAt = 0, kDiscriminatorLossAt = 1, kGeneratorRateAt = 2, kDiscriminatorRateAt = 3;
+  constexpr int64_t kPerCell = 4;
   // Is sent in place of a NaN or an infinity, which the server's validation of messages would blame on the cell.
   constexpr double kAbsent = std::numeric_limits<double>::max();
   const std::vector<int64_t>& local = world.membership().local_workers();
@@ -31,10 +33,10 @@ std::vector<CellMetrics> gather_cell_metrics(const World& world, const Populatio
       return sent;
     };
     cells.push_back({.cell = mixture.holder,
-                     .loss_generator = value(0),
-                     .loss_discriminator = value(1),
-                     .learning_rate_generator = value(2),
-                     .learning_rate_discriminator = value(3),
+                     .loss_generator = value(kGeneratorLossAt),
+                     .loss_discriminator = value(kDiscriminatorLossAt),
+                     .learning_rate_generator = value(kGeneratorRateAt),
+                     .learning_rate_discriminator = value(kDiscriminatorRateAt),
                      .mixture_members = {},
                      .mixture_weights = mixture.weights});
     for (const int64_t member : mixture.members)

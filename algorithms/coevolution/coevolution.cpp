@@ -49,8 +49,8 @@ std::vector<double> mutated_weights(const std::vector<double>& weights, double s
 
 GeneratorMixture with_members(const GeneratorMixture& mixture, const std::vector<int64_t>& members) {
   if (members == mixture.members) return mixture;
-  GeneratorMixture changed{members, std::vector<double>(members.size(), -1.0), mixture.holder};
-  // A weight of -1 marks a new member until its weight is known.
+  constexpr double kNewMember = -1;  // stands in for a new member's weight until that is known
+  GeneratorMixture changed{members, std::vector<double>(members.size(), kNewMember), mixture.holder};
   double kept_weight = 0;
   double kept_members = 0;
   for (size_t i = 0; i < members.size(); ++i)
@@ -60,6 +60,7 @@ GeneratorMixture with_members(const GeneratorMixture& mixture, const std::vector
         kept_weight += mixture.weights[j];
         ++kept_members;
       }
+  // A new member gets the mean weight of those that stay. If these have no weight at all, all members become equal.
   const double new_weight = kept_weight > 0 ? kept_weight / kept_members : 1.0;
   double total = 0;
   for (double& w : changed.weights) {

@@ -112,10 +112,9 @@ std::string differing_names(const StateHashes& a, const StateHashes& b) {
 
 // ---- Agreement with the plan ----------------------------------------------------------------------------------------
 
-/// Checks that the traffic, simulated time, FLOPs and memory of a real run equal the prediction of plan(). Returns ""
-/// if they do, and otherwise a message for the algorithm's author.
-std::string check_plan(const Settings& settings, const DataSource& data) {
-  // plan() skips iterations that look identical. In a long run, that must not change its result.
+/// Checks that plan() predicts the same traffic for a long run whether or not it skips the iterations that look
+/// identical. Returns "" or an error message.
+std::string check_plan_skipping(const Settings& settings, const DataSource& data) {
   Settings longer = settings;
   constexpr int64_t kMany = 10 * kLongestPeriod + 1;
   longer.set_integer("run.iterations", kMany);
@@ -128,6 +127,13 @@ std::string check_plan(const Settings& settings, const DataSource& data) {
         "before "
         "a change at iteration K",
         kMany, json_text(skipping["traffic"]["total"]), json_text(complete["traffic"]["total"]));
+  return "";
+}
+
+/// Checks that the traffic, simulated time, FLOPs and memory of a real run equal the prediction of plan(). Returns ""
+/// if they do, and otherwise a message for the algorithm's author.
+std::string check_plan(const Settings& settings, const DataSource& data) {
+  if (const std::string found = check_plan_skipping(settings, data); !found.empty()) return found;
   const json planned = plan(settings, shape_of(data));
   Trainer trainer(settings, data);
   const Summary summary = trainer.fit();
@@ -218,6 +224,7 @@ std::string check_processes(const Settings& base, const DataSource& data) {
   };
   const Summary single = run(local_communicator(), models_of_single);
   const int64_t workers = config_of(settings).world.workers;
+  // Try about two workers in each process, and then a process for each worker and for the server.
   for (const int64_t processes : {workers / 2 + 1, workers + 1}) {
     Summary several;
     std::vector<std::string> models;
@@ -463,7 +470,7 @@ std::string ConformanceCheck::check(const std::vector<std::string>& settings) co
 }
 
 std::string ConformanceCheck::check_program(const Settings& base, const DataSource& data) const {
-  const TemporaryFolder probe;
+  const TemporaryFolder probe;  // Throws now if TMPDIR is unusable, which is not the program's fault.
   try {
     Settings settings = complete_settings(base, shape_of(data), *local_communicator());
     for (const Settings::Option& option : algorithm_of(base).options)

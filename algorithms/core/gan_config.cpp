@@ -189,6 +189,15 @@ bool has_option(const nlohmann::json& entry, const std::string& key) {
   return kind != layer_kinds().end() && std::ranges::count(kind->second.numbers, key) > 0;
 }
 
+/// Throws Error(kUsage) if `network` has a one-hot encoding of the worker for another number of `workers`.
+void check_worker_one_hot(const Network& network, int64_t workers) {
+  const auto* one_hot =
+      network.find([](const Network::Node& layer) { return layer.traits.computes == Computes::kWorkerOneHot; });
+  if (one_hot && one_hot->out.channels != workers)
+    fail(ErrorCode::kUsage, "{} is for {} workers, but the run has {}; remove its \"workers\"", one_hot->spec.where,
+         one_hot->out.channels, workers);
+}
+
 /// Builds the generator. Adds a class embedding if the run needs one and the layers have none.
 GeneratorSpec make_generator_spec(const Settings& settings, const DataShape& data, int64_t classes, bool has_teacher,
                                   const ModelOptions& options) {
@@ -214,6 +223,7 @@ GeneratorSpec make_generator_spec(const Settings& settings, const DataShape& dat
   check_reads_condition(layers, "generator", spec);
   build();
   if (classes > 0 && !spec.network->takes_labels()) {  // condition it through the latent vector
+    // A first layer that names its inputs would bypass the embedding.
     if (layers.front().contains("input") || layers.front().contains("inputs"))
       fail(ErrorCode::kUsage,
            "the data have classes, but no layer of the generator takes them; add one, such as conditional_batch_norm, "
@@ -221,15 +231,38 @@ GeneratorSpec make_generator_spec(const Settings& settings, const DataShape& dat
     layers.insert(layers.begin(), nlohmann::json{{"layer", "class_embedding"}, {"classes", classes}});
     build();
   }
-  const auto* worker_one_hot =
-      spec.network->find([](const Network::Node& layer) { return layer.traits.computes == Computes::kWorkerOneHot; });
-  if (worker_one_hot && worker_one_hot->out.channels != config_of(settings).world.workers)
-    fail(ErrorCode::kUsage, "{} is for {} workers, but the run has {}; remove its \"workers\"",
-         worker_one_hot->spec.where, worker_one_hot->out.channels, config_of(settings).world.workers);
+  check_worker_one_hot(*spec.network, config_of(settings).world.workers);
   Shape generated = data.sample;
   generated.channels -= spec.condition_channels;
   check_generator_output(spec, generated);
   return spec;
+}
+
+/// Throws Error(kUsage) if `network` would compute batch statistics of a single value.
+void check_fits_batch_size(const Network& network, int64_t batch) {
+  const Network::Node* const flat_batch_norm =
+      network.find([](const Network::Node& node) { return node.in.flat() && node.traits.batch_statistics; });
+  if (flat_batch_norm && batch == 1)
+    fail(ErrorCode::kUsage,
+         "{} normalizes over the batch, but algorithm.batch_size is 1; use a larger batch, or layer_norm",
+         flat_batch_norm->spec.where);
+}
+
+/// Throws Error(kUsage) if a layer of `network` takes labels of another number of classes than the run's `classes`,
+/// which is 0 for an unconditional run.
+void check_fits_classes(const Network& network, int64_t classes, const GeneratorSpec& spec, const DataShape& data) {
+  const Network::Node* const mismatched = network.find(
+      [&](const Network::Node& node) { return node.traits.classes > 0 && node.traits.classes != classes; });
+  if (!mismatched) return;
+  if (classes > 0)
+    fail(ErrorCode::kUsage, "{} is for {} classes, but the data have {}", mismatched->spec.where,
+         mismatched->traits.classes, classes);
+  const char* reason = "the data have none";
+  if (spec.condition_channels > 0)
+    reason = "the condition is a tensor";
+  else if (data.classes > 0)
+    reason = "gan.conditional is \"no\"";
+  fail(ErrorCode::kUsage, "{} takes class labels, but {}", mismatched->spec.where, reason);
 }
 
 }  // namespace
@@ -253,7 +286,7 @@ GanConfig make_gan_config(const Settings& settings, const DataShape& data) {
                 .seed = config.run.seed};
   gan.links = std::make_shared<LinkSimulator>(config.sim, gan.workers, gan.seed);
   gan.is_program = algorithm_of(settings).is_program;
-  if (gan.is_program) {
+  if (gan.is_program) {  // A Program builds its own networks, and needs only the description of the data.
     gan.generator = {.classes = data.classes, .sample = data.sample};
     gan.generator.class_names = data.class_names;
     gan.generator.annotations = data.annotations;
@@ -270,8 +303,8 @@ GanConfig make_gan_config(const Settings& settings, const DataShape& data) {
                         .init_stream = stream,
                         .shared_init = config.gan.shared_init};
   };
-  gan.generator_options = model_options("generator", 1);
-  gan.discriminator_options = model_options("discriminator", 2);
+  gan.generator_options = model_options("generator", /*stream=*/1);
+  gan.discriminator_options = model_options("discriminator", /*stream=*/2);
 
   gan.teacher = teacher_config(settings, data);
   gan.generator = make_generator_spec(settings, data, classes, gan.teacher != nullptr, gan.generator_options);
@@ -283,27 +316,9 @@ GanConfig make_gan_config(const Settings& settings, const DataShape& data) {
   check_reads_condition(layer_list(settings, "discriminator"), "discriminator", spec);
   gan.discriminator = build_network(settings, "discriminator", layer_list(settings, "discriminator"), inputs, classes,
                                     gan.discriminator_options, detail::has_penalty(terms));
-  // Check that the layers of both networks fit the batch size and the number of classes.
   for (const Network* network : {spec.network.get(), gan.discriminator.get()}) {
-    const Network::Node* const flat_batch_norm =
-        network->find([](const Network::Node& node) { return node.in.flat() && node.traits.batch_statistics; });
-    if (flat_batch_norm && gan.batch == 1)
-      fail(ErrorCode::kUsage,
-           "{} normalizes over the batch, but algorithm.batch_size is 1; use a larger batch, or layer_norm",
-           flat_batch_norm->spec.where);
-    const Network::Node* const mismatched = network->find(
-        [&](const Network::Node& node) { return node.traits.classes > 0 && node.traits.classes != classes; });
-    if (mismatched && classes > 0)
-      fail(ErrorCode::kUsage, "{} is for {} classes, but the data have {}", mismatched->spec.where,
-           mismatched->traits.classes, classes);
-    if (mismatched) {
-      const char* reason = "the data have none";
-      if (spec.condition_channels > 0)
-        reason = "the condition is a tensor";
-      else if (data.classes > 0)
-        reason = "gan.conditional is \"no\"";
-      fail(ErrorCode::kUsage, "{} takes class labels, but {}", mismatched->spec.where, reason);
-    }
+    check_fits_batch_size(*network, gan.batch);
+    check_fits_classes(*network, classes, spec, data);
   }
   gan.objective = Objective(terms, gan.discriminator, classes);
   gan.split = split_discriminator(gan);
@@ -315,7 +330,7 @@ GanConfig make_gan_config(const Settings& settings, const DataShape& data) {
            start);
     gan.backbone_start += std::llround(start * static_cast<double>(iterations_of(settings)));
   }
-  gan.feature_cache = config.discriminator.feature_cache * 1'000'000;
+  gan.feature_cache = config.discriminator.feature_cache * 1'000'000;  // MB to bytes
   return gan;
 }
 

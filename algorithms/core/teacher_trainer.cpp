@@ -55,16 +55,16 @@ void TeacherTrainer::iterate() {
   for (int64_t round = end - count; round < end; ++round)
     context_.rng().with_iteration(round + 1, [&] { run_round(round); });
   // Tell dry runs, which skip identical iterations, when the cost of an iteration changes next.
+  const bool had_planned_round = rounds_done_after(now - 1) < rounds_done_after(now);
   const int64_t next_round_iteration = ((rounds_done_after(now) + 1) * iterations + rounds - 1) / rounds;
-  context_.trace().mark_change_at(
-      rounds_done_after(now - 1) < rounds_done_after(now) ? now + 1 : std::max(next_round_iteration, now + 1));
+  context_.trace().mark_change_at(had_planned_round ? now + 1 : std::max(next_round_iteration, now + 1));
   if (now < context_.schedule().last()) context_.trace().mark_change_at(context_.schedule().last());
 }
 
 void TeacherTrainer::run_round(int64_t round) {
   World& world = context_.world();
   const SupervisedTask& task = config_.task;
-  if (is_roaming_) {
+  if (is_roaming_) {  // The workers that hold models change, so they keep no teacher between rounds.
     collectives::broadcast(world, average_, local_, MessageKind::kTeachers, Precision::kBf16);
     local_.optimizer().reset();
   }

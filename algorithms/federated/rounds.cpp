@@ -78,6 +78,7 @@ bool RoundGans::train_step() {
   } else {
     // In chunks, all iterations of a round run at its end.
     if (ends_round || ends_run) train_in_chunks();
+    // The run may end within a round, so a dry run must not skip its last iteration.
     if (!ends_run) world.trace().mark_change_at(context_.schedule().last());
   }
   return ends_round;

@@ -53,6 +53,7 @@ Model Gan::add_model(const std::string& kind, std::shared_ptr<const Network> net
   if (!name.empty() && options.trains) model.init_stream = static_cast<uint32_t>(checksum64(name.data(), name.size()));
   std::vector<int64_t> owners = context_.membership().local_workers();
   const int64_t local_count = std::ssize(owners);
+  // options.replicas sets the capacity, which may differ from the number of replicas that are in use at first.
   if (options.replicas > 0) owners.resize(options.replicas);
   std::string registered_name = name;
   if (name.empty()) registered_name = place == Place::kServer ? kind : kind + "s";
@@ -161,10 +162,12 @@ Value Gan::with_penalties(Value loss, const Model& D, const Samples& both, int64
     // With a split discriminator, the penalty runs only entry.part, whose outputs are numbered from 0.
     if (split) std::iota(outputs.begin(), outputs.end(), 0);
     const auto critic = [&](const Samples& x) {
+      // Real and generated samples keep separate batch statistics if the penalty passes both at once.
       const int64_t groups = x.images.batch() == both.images.batch() ? 2 : 1;
       return first_channels(discriminate(D, split ? entry.part : nullptr, x, groups, key), outputs);
     };
     const auto [real, fake] = halves(both);
+    // A lazy penalty makes up for the steps that it skips.
     const double weight = entry.weight * static_cast<double>(entry.every) * burn_in_factor(1, 0.1);
     // The backward pass begins with the last operand, whose gradients can then be written instead of added.
     loss = weight * entry.term.penalty(critic, real, fake) + loss;

@@ -28,6 +28,25 @@ uint8_t to_pixel(float value) {
   return static_cast<uint8_t>(std::clamp(std::lround((value + 1.f) * 127.5f), 0L, 255L));
 }
 
+/// Returns the `batch` labels for calibration pass number `pass` of `passes`. Batch norm statistics depend on the mix
+/// of classes, so the labels of all passes together follow spec.label_weights, or else cover the classes equally.
+std::vector<int32_t> calibration_labels(const GeneratorSpec& spec, int32_t batch, int32_t pass, int32_t passes) {
+  std::vector<int32_t> labels(batch, 0);
+  if (spec.classes == 0) return labels;
+  std::vector<double> cumulative = spec.label_weights;
+  std::partial_sum(cumulative.begin(), cumulative.end(), cumulative.begin());
+  for (int32_t i = 0; i < batch; ++i) {
+    if (cumulative.empty()) {
+      labels[i] = static_cast<int32_t>((pass * batch + i) % spec.classes);
+    } else {  // The passes interleave their quantiles, so that each batch spans all classes.
+      const double quantile = (i * passes + pass + 0.5) / (passes * batch);
+      labels[i] =
+          static_cast<int32_t>(std::ranges::upper_bound(cumulative, quantile * cumulative.back()) - cumulative.begin());
+    }
+  }
+  return labels;
+}
+
 }  // namespace
 
 Generator::Generator(Generator&&) noexcept = default;
@@ -81,18 +100,8 @@ GeneratorWeights Generator::recalibrate(GeneratorWeights weights) {
   const auto batch = static_cast<int32_t>(std::clamp<int64_t>(kChunkValues / spec_.sample.size(), 16, 64));
   const bool has_batch_norm =
       spec_.network->find([](const Network::Node& node) { return node.traits.batch_statistics; });
-  // The statistics depend on the mix of classes, so the labels must be distributed as in training.
-  std::vector<double> cumulative = spec_.label_weights;
-  std::partial_sum(cumulative.begin(), cumulative.end(), cumulative.begin());
-  const auto label_of = [&](int32_t pass, int32_t i) -> int64_t {
-    if (cumulative.empty()) return (pass * batch + i) % spec_.classes;
-    const double quantile = (i * kPasses + pass + 0.5) / (kPasses * batch);
-    return std::ranges::upper_bound(cumulative, quantile * cumulative.back()) - cumulative.begin();
-  };
   for (int32_t pass = 0; has_batch_norm && pass < kPasses; ++pass) {
-    std::vector<int32_t> labels(batch, 0);
-    for (int32_t i = 0; i < batch && spec_.classes > 0; ++i) labels[i] = static_cast<int32_t>(label_of(pass, i));
-    prepare({.labels = labels,
+    prepare({.labels = calibration_labels(spec_, batch, pass, kPasses),
              .indices = sample_indices(pass * batch, batch),
              .seed = 0,
              .stream = RandomStream::kEvaluation,
@@ -100,7 +109,7 @@ GeneratorWeights Generator::recalibrate(GeneratorWeights weights) {
     forward(/*calibration_momentum=*/1.f / static_cast<float>(pass + 1));  // cumulative mean over the passes
   }
   weights.state = model_->replica_state(0);
-  if (!mixture_.empty()) load(mixture_.front().generator);
+  if (!mixture_.empty()) load(mixture_.front().generator);  // Restores this generator's own weights.
   return weights;
 }
 
@@ -204,21 +213,30 @@ Tensor Generator::sample(const std::vector<int32_t>& labels, uint64_t seed, Rand
       if (label < 0 || label >= spec_.classes)
         fail(ErrorCode::kUsage, "class {} is out of range; the generator has classes 0 to {}", label,
              spec_.classes - 1);
-  const Tensor samples = generate({labels, sample_indices(first, count), seed, stream, iteration}, records_);
-  if (!teacher_ || attempts_ == 1 || !latents_.vectors.empty()) return samples;
+  const Draw draw{labels, sample_indices(first, count), seed, stream, iteration};
+  const Tensor samples = generate(draw, records_);
+  const bool rejects_samples = teacher_ && attempts_ != 1 && latents_.vectors.empty();
+  return rejects_samples ? redraw_rejected(draw, samples) : samples;
+}
 
-  // Rejection sampling: redraw the samples to which the teacher gives another class than the requested one. A sample
-  // that is never accepted stays as it was first drawn.
+Tensor Generator::redraw_rejected(const Draw& draw, const Tensor& samples) {
+  const int64_t count = std::ssize(draw.labels);
   const size_t bytes = spec_.sample.size() * sizeof(float);
   accepted_ = TensorBuffer(device_, 1, count, spec_.sample);
   device_->copy(accepted_.view().data, samples.data, count * bytes);
   for (uint32_t attempt = 1; attempt < attempts_; ++attempt) {
-    Draw rejected{
-        .labels = {}, .indices = {}, .seed = seed, .stream = stream, .iteration = iteration, .attempt = attempt};
+    Draw rejected{.labels = {},
+                  .indices = {},
+                  .seed = draw.seed,
+                  .stream = draw.stream,
+                  .iteration = draw.iteration,
+                  .attempt = attempt};
+    std::vector<int64_t> rows;  // of the rejected samples in `accepted_`
     for (int64_t i = 0; i < count; ++i) {
-      if (records_[i].label == labels[i]) continue;
-      rejected.labels.push_back(labels[i]);
-      rejected.indices.push_back(static_cast<uint32_t>(first + i));
+      if (records_[i].label == draw.labels[i]) continue;
+      rejected.labels.push_back(draw.labels[i]);
+      rejected.indices.push_back(draw.indices[i]);
+      rows.push_back(i);
     }
     if (rejected.labels.empty()) break;
     device_->synchronize();  // before the buffers of the last attempt are freed
@@ -226,7 +244,7 @@ Tensor Generator::sample(const std::vector<int32_t>& labels, uint64_t seed, Rand
     const Tensor redrawn = generate(rejected, records);
     for (int64_t j = 0; j < redrawn.batch; ++j) {
       if (records[j].label != rejected.labels[j]) continue;
-      const int64_t i = rejected.indices[j] - first;
+      const int64_t i = rows[j];
       device_->copy(accepted_.view().rows(i, 1).data, redrawn.rows(j, 1).data, bytes);
       records_[i] = std::move(records[j]);
     }

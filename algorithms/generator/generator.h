@@ -184,6 +184,9 @@ class Generator {
   void prepare_noise(const Draw& draw, std::vector<Record>& records);
   /// Returns the samples of one attempt, and sets their `records`.
   Tensor generate(const Draw& draw, std::vector<Record>& records);
+  /// Redraws those `samples` of `draw` to which the teacher gives another class than the requested one, and updates
+  /// `records_`. A sample that is never accepted stays as it was first drawn.
+  Tensor redraw_rejected(const Draw& draw, const Tensor& samples);
   /// Lets the teacher label `samples`.
   void ask_teacher(const Tensor& samples, std::vector<Record>& records);
   Tensor forward(float calibration_momentum = 0);

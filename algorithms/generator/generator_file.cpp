@@ -44,6 +44,34 @@ std::vector<double> read_relative_weights(const SafetensorsFile& file, const std
        key, text);
 }
 
+/// Builds spec.network from the layer list in `file`, for the inputs that `spec` already describes. Throws Error(kData)
+/// if the list is invalid, or if the sizes are implausible; see read_sampling_spec().
+void read_generator_network(const SafetensorsFile& file, int64_t chunk_values, SamplingSpec& spec) {
+  const std::string& path = file.path();
+  try {
+    const auto layers = parse_layers(file.metadata_json("layers"), "generator", 1 + spec.classes);
+    std::vector<Network::Input> inputs = spec.inputs();
+    const std::vector<std::string> names = file.names("inputs");
+    for (size_t i = 0; i < std::min(inputs.size(), names.size()); ++i) inputs[i].name = one_line(names[i]);
+    spec.network = std::make_shared<Network>(
+        "generator", inputs, layers,
+        NetworkOptions{.frozen_values = [file](const Network& network) { return frozen_from_torch(network, file); }});
+    const int64_t weight_count =
+        check_untrusted(spec.network, file, std::max<int64_t>(1, std::ssize(read_relative_weights(file, "mixture"))));
+    // Commands allocate memory for many samples and for each class, so a small file must not claim huge sizes.
+    if (spec.network->output().size() > chunk_values + 16 * weight_count || spec.classes > weight_count)
+      fail(ErrorCode::kData, "its {} weights are too few for samples of {} in {} classes", weight_count,
+           spec.network->output().text(), spec.classes);
+    if (const Shape& out = spec.network->output();
+        spec.condition_channels > 0 && Size2d(out.height, out.width) != Size2d(spec.sample.height, spec.sample.width))
+      fail(ErrorCode::kData, "the generator outputs {} for a condition of {}", out.text(), spec.condition()->text());
+  } catch (const nlohmann::json::exception& error) {
+    fail(ErrorCode::kData, "{}: cannot parse the layer list in its metadata ({})", path, error.what());
+  } catch (const Error& error) {
+    fail(ErrorCode::kData, "{}: {}", path, error.what());
+  }
+}
+
 /// Parses the untrusted metadata of a generator file, and builds its network. Throws Error(kData) if they are invalid,
 /// or if a sample would be implausibly large for the number of weights. Up to `chunk_values` values are always
 /// accepted.
@@ -79,31 +107,11 @@ SamplingSpec read_sampling_spec(const SafetensorsFile& file, int64_t chunk_value
     spec.condition_channels = metadata_integer(file, "condition_channels", 1, 1 << 16);
   if (spec.condition_channels > 0 && (spec.has_teacher || spec.annotations != AnnotationInfo()))
     fail(ErrorCode::kData, "{}: its metadata have condition_channels beside masks, attributes or a teacher", path);
-  if (spec.condition_channels > 0) {
+  if (spec.condition_channels > 0) {  // The size of the condition, an input, is needed to build the network.
     spec.sample = {metadata_integer(file, "height", 1, 1 << 16), metadata_integer(file, "width", 1, 1 << 16)};
   }
-  try {
-    const auto layers = parse_layers(file.metadata_json("layers"), "generator", 1 + spec.classes);
-    std::vector<Network::Input> inputs = spec.inputs();
-    const std::vector<std::string> names = file.names("inputs");
-    for (size_t i = 0; i < std::min(inputs.size(), names.size()); ++i) inputs[i].name = one_line(names[i]);
-    spec.network = std::make_shared<Network>(
-        "generator", inputs, layers,
-        NetworkOptions{.frozen_values = [file](const Network& network) { return frozen_from_torch(network, file); }});
-    const int64_t weight_count =
-        check_untrusted(spec.network, file, std::max<int64_t>(1, std::ssize(read_relative_weights(file, "mixture"))));
-    // Commands allocate memory for many samples and for each class, so a small file must not claim huge sizes.
-    if (spec.network->output().size() > chunk_values + 16 * weight_count || spec.classes > weight_count)
-      fail(ErrorCode::kData, "its {} weights are too few for samples of {} in {} classes", weight_count,
-           spec.network->output().text(), spec.classes);
-    if (const Shape& out = spec.network->output();
-        spec.condition_channels > 0 && Size2d(out.height, out.width) != Size2d(spec.sample.height, spec.sample.width))
-      fail(ErrorCode::kData, "the generator outputs {} for a condition of {}", out.text(), spec.condition()->text());
-  } catch (const nlohmann::json::exception& error) {
-    fail(ErrorCode::kData, "{}: cannot parse the layer list in its metadata ({})", path, error.what());
-  } catch (const Error& error) {
-    fail(ErrorCode::kData, "{}: {}", path, error.what());
-  }
+  read_generator_network(file, chunk_values, spec);
+  // A sample has the channels of its condition, but not those of its mask.
   spec.sample = spec.network->output();
   if (spec.sample.channels <= spec.generated_mask_channels())
     fail(ErrorCode::kData, "{}: the generator outputs {}, too few channels for its masks", path, spec.sample.text());
@@ -111,6 +119,27 @@ SamplingSpec read_sampling_spec(const SafetensorsFile& file, int64_t chunk_value
   spec.units =
       SampleUnits::from_json(file.metadata("units"), spec.sample.channels, spec.sample.height, spec.sample.width, path);
   return spec;
+}
+
+/// Adds nodes that compute a number in [0, 1) for each sample of `shape`, with which a mixture selects its member. The
+/// graph has no random numbers of its own, so this is frac(4096 * noise[0]), which is nearly uniform and too fine to
+/// have a visible effect on the image.
+std::string onnx_uniform_from_noise(OnnxGraph& graph, const Shape& shape) {
+  const std::string first = graph.node("Gather", {"noise", graph.constant("first", {0})}, {{"axis", int64_t{1}}});
+  const std::string digits = graph.node("Mul", {first, graph.constant("shift", {1}, std::vector<float>{4096})});
+  const std::string u = graph.node("Sub", {digits, graph.node("Floor", {digits})});
+  return shape.flat() ? u : graph.as_image(u);
+}
+
+/// Records in the graph's metadata how the training images were read, where they came from, and if training ended
+/// early.
+void add_onnx_run_metadata(OnnxGraph& graph, const SamplingSpec& spec) {
+  if (!spec.pixels.empty()) graph.metadata("pixels", spec.pixels.to_json());
+  if (!spec.provenance.empty()) graph.metadata("provenance", spec.provenance);
+  if (spec.iterations_planned > 0)
+    graph.metadata("unfinished", fmt::format("{} of {} iterations", spec.iterations_done, spec.iterations_planned));
+  if (spec.cut_from > 0)
+    graph.metadata("cut_by_deadline", fmt::format("to {} of {} iterations", spec.cut_to, spec.cut_from));
 }
 
 }  // namespace
@@ -195,15 +224,7 @@ void Generator::save_onnx(const std::string& path) const {
   }
   if (spec_.classes > 0) graph.input("label", {}, /*integers=*/true);
   const Shape& shape = spec_.network->output();
-  // The graph has no random numbers of its own. A mixture selects its member by frac(4096 * noise[0]), which is nearly
-  // uniform and too fine to have a visible effect on the image.
-  const auto fraction = [&] {
-    const std::string first = graph.node("Gather", {"noise", graph.constant("first", {0})}, {{"axis", int64_t{1}}});
-    const std::string digits = graph.node("Mul", {first, graph.constant("shift", {1}, std::vector<float>{4096})});
-    const std::string u = graph.node("Sub", {digits, graph.node("Floor", {digits})});
-    return shape.flat() ? u : graph.as_image(u);
-  };
-  const std::string u = mixture_.size() > 1 ? fraction() : "";
+  const std::string u = mixture_.size() > 1 ? onnx_uniform_from_noise(graph, shape) : "";
   // Chain one Where per member: it takes over if u is at least the fraction of the weight of the members before it.
   double total_weight = 0;
   double weight_before = 0;
@@ -228,8 +249,9 @@ void Generator::save_onnx(const std::string& path) const {
   };
   if (mask_channels > 0) image = slice_channels(0, colors);
   if (const std::string text = spec_.annotations.to_json(); !text.empty()) graph.metadata("annotations", text);
-  if (const bool has_pixels = spec_.units.empty() && !shape.flat();
-      has_pixels && spec_.network->final_activation() != Activation::kTanh)  // as images() does
+  // Clamp pixels to [-1, 1] as images() does, unless a final tanh already keeps them there.
+  const bool has_pixels = spec_.units.empty() && !shape.flat();
+  if (has_pixels && spec_.network->final_activation() != Activation::kTanh)
     image = graph.node(
         "Clip", {image, graph.constant("black", {}, std::vector{-1.f}), graph.constant("white", {}, std::vector{1.f})});
   std::vector<int64_t> sizes = shapes.outputs.front();
@@ -237,12 +259,7 @@ void Generator::save_onnx(const std::string& path) const {
   graph.output("image", image, sizes);
   sizes.front() = mask_channels;
   if (mask_channels > 0) graph.output("mask", slice_channels(colors, shape.channels), sizes);
-  if (!spec_.pixels.empty()) graph.metadata("pixels", spec_.pixels.to_json());
-  if (!spec_.provenance.empty()) graph.metadata("provenance", spec_.provenance);
-  if (spec_.iterations_planned > 0)
-    graph.metadata("unfinished", fmt::format("{} of {} iterations", spec_.iterations_done, spec_.iterations_planned));
-  if (spec_.cut_from > 0)
-    graph.metadata("cut_by_deadline", fmt::format("to {} of {} iterations", spec_.cut_to, spec_.cut_from));
+  add_onnx_run_metadata(graph, spec_);
   graph.write(path);
 }
 

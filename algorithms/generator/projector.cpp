@@ -31,6 +31,36 @@ auto row_of(Values& values, size_t index, size_t count) {
   return std::span(values).subspan(index * (values.size() / count), values.size() / count);
 }
 
+/// Optimizes latent vectors on the host, by Adam with betas (0.9, 0.99) and a cosine schedule over `steps`.
+class LatentAdam {
+ public:
+  LatentAdam(size_t size, int64_t steps) : steps_(steps), moment1_(size), moment2_(size) {}
+
+  /// Takes step number `step`, counted from 1, on `z` with the gradient `dz`.
+  void update(std::vector<float>& z, const std::vector<float>& dz, int64_t step) {
+    const auto t = static_cast<double>(step);
+    const double rate = kProjectionRate * (1 + std::cos(std::numbers::pi * (t - 1) / static_cast<double>(steps_))) / 2;
+    for (size_t i = 0; i < z.size(); ++i) {
+      moment1_[i] = 0.9 * moment1_[i] + 0.1 * dz[i];
+      moment2_[i] = 0.99 * moment2_[i] + 0.01 * dz[i] * dz[i];
+      z[i] -= static_cast<float>(rate * moment1_[i] / (1 - std::pow(0.9, t)) /
+                                 (std::sqrt(moment2_[i] / (1 - std::pow(0.99, t))) + 1e-12));
+    }
+  }
+
+ private:
+  int64_t steps_;
+  std::vector<double> moment1_, moment2_;
+};
+
+/// Shortens the latent vector `z` to a norm that nearly all those of training stay below. Longer ones fit an image
+/// better, but interpolate badly.
+void limit_latent_norm(std::span<float> z) {
+  const double max_norm = std::sqrt(static_cast<double>(z.size())) + 3;
+  if (const double norm = std::sqrt(squared_norm(z)); norm > max_norm)
+    for (float& value : z) value *= static_cast<float>(max_norm / norm);
+}
+
 }  // namespace
 
 struct Projector::Candidate {
@@ -119,8 +149,7 @@ void Projector::descend(std::vector<Candidate>& candidates, std::span<const floa
   const int64_t batch = std::ssize(candidates);
   const int64_t size = spec_.sample.size();
   const int64_t channels = spec_.sample.channels;
-  const int64_t output_channels =
-      spec_.network->output().channels;  // the image's channels, followed by those of its mask
+  const int64_t output_channels = spec_.network->output().channels;
   std::vector<float> z;
   std::vector<float> conditions;
   std::vector<int32_t> labels;
@@ -141,19 +170,18 @@ void Projector::descend(std::vector<Candidate>& candidates, std::span<const floa
   LabelBuffer classes(device_, 1, batch);
   classes.set(labels);
 
-  // Nearly all latent vectors of training are shorter than this. Longer ones fit better, but interpolate badly.
-  const auto dimension = static_cast<double>(spec_.latent);
-  const double max_norm = std::sqrt(dimension) + 3;
-  std::vector<double> moment1(z.size()), moment2(z.size());
+  // Returns where value i of the images is in the network's output, which also has the mask's channels.
+  const auto output_index = [&](int64_t i) { return i / channels * output_channels + i % channels; };
+  // Sampling clamps the pixels of 8-bit images, so do the same here. The gradient passes straight through that.
+  const bool clamps = spec_.units.empty() && !spec_.sample.flat();
+  LatentAdam adam(z.size(), steps);
   std::vector<float> images(batch * size);
   for (int64_t step = 1; step <= steps; ++step) {
     noise.set(z);
     const Tensor output = spec_.forward(model_, noise, condition, {.training = false, .labels = classes});
     std::vector<float> y = to_host<float>(*device_, output.data, output.size_per_replica());
-    const auto output_index = [&](int64_t i) { return i / channels * output_channels + i % channels; };
-    for (int64_t i = 0; i < batch * size; ++i)  // Sampling clamps pixels. The gradient passes straight through that.
-      images[i] =
-          spec_.units.empty() && !spec_.sample.flat() ? std::clamp(y[output_index(i)], -1.f, 1.f) : y[output_index(i)];
+    for (int64_t i = 0; i < batch * size; ++i)
+      images[i] = clamps ? std::clamp(y[output_index(i)], -1.f, 1.f) : y[output_index(i)];
     // Remember each candidate's best latent vector so far.
     std::vector<double> losses(batch);
     const std::vector<float> dx = perceptual ? feature_gradient(images, losses) : std::vector<float>(images.size());
@@ -171,19 +199,8 @@ void Projector::descend(std::vector<Candidate>& candidates, std::span<const floa
       y[output_index(i)] = dx[i] + 2 * (images[i] - target[i % size]) / static_cast<float>(size);
     device_->upload(model_.output_gradient().data, y.data(), y.size() * sizeof(float));
     const std::vector<float> dz = to_host<float>(*device_, model_.backward(Grads::kInput).data, std::ssize(z));
-
-    // Take an Adam step with betas (0.9, 0.99) and a cosine schedule, and then limit the norm of each latent vector.
-    const auto t = static_cast<double>(step);
-    const double rate = kProjectionRate * (1 + std::cos(std::numbers::pi * (t - 1) / static_cast<double>(steps))) / 2;
-    for (size_t i = 0; i < z.size(); ++i) {
-      moment1[i] = 0.9 * moment1[i] + 0.1 * dz[i];
-      moment2[i] = 0.99 * moment2[i] + 0.01 * dz[i] * dz[i];
-      z[i] -= static_cast<float>(rate * moment1[i] / (1 - std::pow(0.9, t)) /
-                                 (std::sqrt(moment2[i] / (1 - std::pow(0.99, t))) + 1e-12));
-    }
-    for (int64_t b = 0; b < batch; ++b)
-      if (const double norm = std::sqrt(squared_norm(row_of(z, b, batch))); norm > max_norm)
-        for (float& value : row_of(z, b, batch)) value *= static_cast<float>(max_norm / norm);
+    adam.update(z, dz, step);
+    for (int64_t b = 0; b < batch; ++b) limit_latent_norm(row_of(z, b, batch));
   }
   std::ranges::stable_sort(candidates, {}, &Candidate::loss);
 }

@@ -25,6 +25,8 @@ constexpr double kMinDiversity = 0.4;
 constexpr double kMaxDistance = 2;
 // The samples lack variety if the images of every site are farther from them than this.
 constexpr double kMaxDistanceOfAllSites = 5;
+// SiteReport::distance is a percentage of this distance, and larger ones are cut off.
+constexpr double kMaxReportedDistance = 10;
 // A site or a cluster is missing from the samples if it gets less than this fraction of its fair share of them.
 constexpr double kMinPartOfShare = 1. / 8;
 // A site with a smaller fraction of the training images is never reported as missing: too few samples would show
@@ -228,42 +230,95 @@ std::string missing_content(const std::vector<DiagnosedSite>& sites) {
   return format_list(lacks);
 }
 
-/// Tests the teacher on about `count` of the real images at `indices`, and sets the recalls in `report`.
-void test_teacher(Teacher& teacher, const Dataset& real, Indices indices, int64_t count, SiteReport& report) {
-  const SupervisedTask& task = teacher.task();
-  const int64_t pixels = real.height() * real.width(), M = task.mask_channels;
-  if (task.classes > 0) {
-    const std::map<int32_t, Indices> classes = by_class(real, indices, /*has_classes=*/true);
-    double sum = 0;
-    for (const auto& [label, members] : classes) {
-      const Indices tested = first(members, 1 + count / std::ssize(classes));
-      const std::vector<float> logits = teacher_logits(teacher, real, tested).classes;
-      for (auto row = logits.begin(); row != logits.end(); row += task.classes) {
-        const auto predicted = std::max_element(row, row + task.classes) - row;
-        sum += (predicted == label) / static_cast<double>(tested.size());
-      }
+/// Returns the teacher's recall in percent, averaged over the classes of the real images at `indices`. Tests about
+/// `count` images, equally many of each class.
+int32_t teacher_class_recall(Teacher& teacher, const Dataset& real, const Indices& indices, int64_t count) {
+  const int64_t logits_per_image = teacher.task().classes;
+  const std::map<int32_t, Indices> classes = by_class(real, indices, /*has_classes=*/true);
+  double recall_sum = 0;
+  for (const auto& [label, members] : classes) {
+    const Indices tested = first(members, 1 + count / std::ssize(classes));  // at least one
+    const std::vector<float> logits = teacher_logits(teacher, real, tested).classes;
+    for (auto row = logits.begin(); row != logits.end(); row += logits_per_image) {
+      const auto predicted = std::max_element(row, row + logits_per_image) - row;
+      recall_sum += (predicted == label) / static_cast<double>(tested.size());
     }
-    report.class_recall = percent(sum, static_cast<double>(classes.size()));
   }
-  if (M == 0) return;
+  return percent(recall_sum, static_cast<double>(classes.size()));
+}
+
+/// Tests the teacher's masks on at most `count` of the real images at `indices`, and sets report.foreground_recall and
+/// report.background_recall.
+void measure_mask_recalls(Teacher& teacher, const Dataset& real, Indices indices, int64_t count, SiteReport& report) {
+  const int64_t pixels = real.height() * real.width(), logits_per_pixel = teacher.task().mask_channels;
   const auto mask = [&](int32_t i) { return std::span(*real.annotations().masks).subspan(i * pixels, pixels); };
   // Prefer masks with more than one value, because they test both foreground and background.
   std::ranges::stable_partition(indices,
                                 [&](int32_t i) { return std::ranges::min(mask(i)) < std::ranges::max(mask(i)); });
-  indices = first(indices, count / 2);
+  indices = first(indices, count);
   const std::vector<float> logits = teacher_logits(teacher, real, indices).masks;
-  double right[2] = {}, total[2] = {};  // pixels of the background and the foreground
+  struct PixelCounts {
+    double correct = 0, total = 0;
+  };
+  PixelCounts foreground, background;
   for (auto row = logits.begin(); const int32_t i : indices)
     for (const uint8_t value : mask(i)) {
-      const bool is_annotated = !real.annotations().ignores(value);
+      const bool predicts_foreground = *std::max_element(row, row + logits_per_pixel) > 0;
+      row += logits_per_pixel;
+      if (real.annotations().ignores(value)) continue;
       const bool is_foreground = value > 0;
-      const bool predicts_foreground = *std::max_element(row, row + M) > 0;
-      total[is_foreground] += is_annotated;
-      right[is_foreground] += is_annotated && predicts_foreground == is_foreground;
-      row += M;
+      PixelCounts& counts = is_foreground ? foreground : background;
+      counts.total += 1;
+      counts.correct += predicts_foreground == is_foreground;
     }
-  report.background_recall = percent(right[0], total[0]);
-  report.foreground_recall = percent(right[1], total[1]);
+  report.background_recall = percent(background.correct, background.total);
+  report.foreground_recall = percent(foreground.correct, foreground.total);
+}
+
+/// Returns the class whose `samples` vary least compared with its real images at `indices`, if that ratio is below
+/// kMinDiversity. Returns -1 if no class has collapsed.
+int32_t find_collapsed_class(const Dataset& samples, const Dataset& real, const Indices& indices) {
+  const bool has_classes = samples.classes() > 0;
+  std::map<int32_t, Indices> real_classes = by_class(real, indices, has_classes);
+  int32_t collapsed = -1;
+  double lowest_ratio = kMinDiversity;
+  for (const auto& [y, generated] : by_class(samples, all_indices(samples), has_classes)) {
+    const double expected = diversity(real, real_classes[y]);
+    const double found = diversity(samples, generated);
+    if (std::ssize(generated) < kPerClass || expected < 1) continue;  // too few samples, or identical real images
+    if (found >= lowest_ratio * expected) continue;
+    lowest_ratio = found / expected;
+    collapsed = y;
+  }
+  return collapsed;
+}
+
+/// Compares the thumbnails of `samples` with those of a site's real images at `indices`, and sets report.near_samples,
+/// report.distance and report.uncovered. `share` is the site's fraction of all training images.
+void compare_thumbnails(const Dataset& samples, const Dataset& real, const Indices& indices, double share,
+                        SiteReport& report) {
+  const MatrixXd fake = thumbnails(samples, all_indices(samples));
+  const MatrixXd site_images = thumbnails(real, first(indices, kMaxImages));
+  const double near_samples = (distances(fake, site_images, 0.5).array() < kMaxDistance).cast<double>().sum();
+  report.near_samples = percent(near_samples, static_cast<double>(samples.count()));
+  // A small site may look like only a few of the samples, so its distance is relative to the most unusual ones.
+  const double unusual_quantile = 1 - kMinPartOfShare * share;
+  const double median_distance = quantile(distances(site_images, fake, unusual_quantile), 0.5);
+  report.distance = percent(std::min(kMaxReportedDistance, median_distance), kMaxReportedDistance);
+  report.uncovered = percent(uncovered_fraction(fake, site_images, share), 1);
+}
+
+/// Returns the first class that one of the `sites` credibly reports as collapsed, or -1. A report is credible if the
+/// site has at least half as many images of that class as any other site: a few images may be unusually varied, and so
+/// make the samples look collapsed.
+int32_t credibly_collapsed_class(const std::vector<DiagnosedSite>& sites, const GeneratorSpec& spec) {
+  for (const DiagnosedSite& site : sites) {
+    const int32_t y = site.report.collapsed_class;
+    const bool is_valid_class = y >= 0 && y < std::max<int64_t>(1, spec.classes);  // Unlabeled samples are class 0.
+    const auto held = [&](const DiagnosedSite& by) { return spec.classes > 0 ? by.class_counts[y] : by.share; };
+    if (is_valid_class && 2 * held(site) >= held(std::ranges::max(sites, {}, held))) return y;
+  }
+  return -1;
 }
 
 /// Generates one 8-bit image for each of `labels`, and returns the images as a dataset.
@@ -310,64 +365,45 @@ SiteReport inspect_site(const DiagnosticSamples& samples, Teacher* teacher, cons
   if (indices.empty()) indices = all_indices(real);
   HostRandom(0, RandomStream::kEvaluation).shuffle(indices);
   SiteReport report;
-  const bool has_classes = samples.by_class.classes() > 0;
-  std::map<int32_t, Indices> real_classes = by_class(real, indices, has_classes);
-  // Find the class whose samples vary least compared with its real images, if that ratio is below kMinDiversity.
-  double lowest = kMinDiversity;
-  for (const auto& [y, generated] : by_class(samples.by_class, all_indices(samples.by_class), has_classes)) {
-    const double expected = diversity(real, real_classes[y]);
-    const double found = diversity(samples.by_class, generated);
-    if (std::ssize(generated) < kPerClass || expected < 1) continue;  // too few samples, or identical real images
-    if (found >= lowest * expected) continue;
-    lowest = found / expected;
-    report.collapsed_class = y;
-  }
-  const auto count = static_cast<double>(samples.typical.count());
+  report.collapsed_class = find_collapsed_class(samples.by_class, real, indices);
+  const bool predicts_classes = teacher && teacher->task().classes > 0;
+  const bool predicts_masks = teacher && teacher->task().mask_channels > 0;
   if (compares_looks && std::ssize(indices) >= kMinImages) {
-    const MatrixXd fake = thumbnails(samples.typical, all_indices(samples.typical));
-    const MatrixXd site_images = thumbnails(real, first(indices, kMaxImages));
-    report.near_samples =
-        percent((distances(fake, site_images, 0.5).array() < kMaxDistance).cast<double>().sum(), count);
-    report.distance =
-        percent(std::min(10., quantile(distances(site_images, fake, 1 - kMinPartOfShare * share), 0.5)), 10);
-    report.uncovered = percent(uncovered_fraction(fake, site_images, share), 1);
-    if (teacher && teacher->task().mask_channels > 0)
-      report.mask_area = compare_mask_areas(*teacher, samples.typical, real, indices);
+    compare_thumbnails(samples.typical, real, indices, share, report);
+    if (predicts_masks) report.mask_area = compare_mask_areas(*teacher, samples.typical, real, indices);
   }
-  if (teacher)
-    test_teacher(*teacher, real, indices, std::max<int64_t>(kMinImages, std::llround(count * share / 2)), report);
+  // All sites together test the teacher on about half as many images as there are samples, which bounds the time.
+  const auto sample_count = static_cast<double>(samples.typical.count());
+  const int64_t class_tests = std::max<int64_t>(kMinImages, std::llround(sample_count * share / 2));
+  const int64_t mask_tests = class_tests / 2;  // Fewer images suffice, because each of their pixels is a test.
+  if (predicts_classes) report.class_recall = teacher_class_recall(*teacher, real, indices, class_tests);
+  if (predicts_masks) measure_mask_recalls(*teacher, real, indices, mask_tests, report);
   return report;
 }
 
 Diagnosis diagnose_generator(const std::vector<DiagnosedSite>& sites, const GeneratorSpec& spec) {
   constexpr const char* kRetry = "try another --seed or lower learning rates";
-  double near = 0;      // fraction of the samples that resemble a site's images
-  double compared = 0;  // fraction of the real images whose sites were compared with the samples
-  double closest = 10;  // the least distance of a site from the samples
+  if (const int32_t y = credibly_collapsed_class(sites, spec); y >= 0) {
+    const std::string name = y < std::ssize(spec.class_names) ? spec.class_names[y] : std::to_string(y);
+    const std::string symptom = spec.classes < 2 ? "its samples are nearly the same; "
+                                                 : "its samples of the class \"" + name +
+                                                       "\" are nearly the same; add images if it is rare, or ";
+    return {Diagnosis::kCollapsed, "the generator has collapsed: " + symptom + kRetry};
+  }
+  const auto distance_of = [](const SiteReport& report) { return report.distance / (100 / kMaxReportedDistance); };
+  double closest = kMaxReportedDistance;  // the least distance of a site from the samples
   for (const DiagnosedSite& site : sites)
-    if (site.report.distance >= 0) closest = std::min(closest, site.report.distance / 10.);
+    if (site.report.distance >= 0) closest = std::min(closest, distance_of(site.report));
+  double near = 0;                   // fraction of the samples that resemble a site's images
+  double compared = 0;               // fraction of the real images whose sites were compared with the samples
   std::vector<std::string> missing;  // sites whose look the samples lack
   for (const DiagnosedSite& site : sites) {
     const SiteReport& report = site.report;
-    // Believe a report of collapse only if the site has at least half as many images of that class as any other site. A
-    // few images may be unusually varied, and so make the samples look collapsed.
-    const int32_t y = report.collapsed_class;
-    const auto held = [&](const DiagnosedSite& by) { return spec.classes > 0 ? by.class_counts[y] : by.share; };
-    const bool is_valid_class = y >= 0 && y < std::max<int64_t>(1, spec.classes);
-    if (is_valid_class && 2 * held(site) >= held(std::ranges::max(sites, {}, held))) {
-      const std::string name = y < std::ssize(spec.class_names) ? spec.class_names[y] : std::to_string(y);
-      return {Diagnosis::kCollapsed,
-              "the generator has collapsed: " +
-                  (spec.classes < 2 ? "its samples are nearly the same; "
-                                    : "its samples of the class \"" + name +
-                                          "\" are nearly the same; add images if it is rare, or ") +
-                  kRetry};
-    }
-    if (report.near_samples < 0) continue;
+    if (report.near_samples < 0) continue;  // not measured
     near += report.near_samples / 100.;
     compared += site.share;
     const bool has_too_few_samples = report.near_samples / 100. < kMinPartOfShare * site.share;
-    const bool is_far_from_samples = report.distance / 10. > kMaxDistance * std::max(1., closest);
+    const bool is_far_from_samples = distance_of(report) > kMaxDistance * std::max(1., closest);
     if (site.share >= kMinShare && (has_too_few_samples || is_far_from_samples)) missing.push_back(site.name);
   }
   if (near < compared / 4)

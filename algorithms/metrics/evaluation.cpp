@@ -146,6 +146,48 @@ std::vector<uint8_t> blend_images(std::span<const uint8_t> images, int64_t count
   return result;
 }
 
+/// Returns the number of images in `train` of each class of the generator. If the two have different classes, only
+/// those that they share by name count. If they share none, all classes count once.
+std::vector<int64_t> generator_class_counts(const GeneratorSpec& spec, const Dataset& train) {
+  std::vector<int64_t> counts = train.class_counts_in_order(spec.class_names, spec.classes);
+  if (!counts.empty()) return counts;
+  const std::vector<int64_t> train_counts = train.class_counts();
+  counts.assign(spec.classes, 0);
+  for (int64_t label = 0; label < train.classes(); ++label)
+    if (const auto found = std::ranges::find(spec.class_names, train.class_name(label));
+        found != spec.class_names.end())
+      counts[found - spec.class_names.begin()] = train_counts[label];
+  if (std::ranges::count(counts, 0) == spec.classes) counts.assign(spec.classes, 1);
+  return counts;
+}
+
+/// Draws `count` labels for the generator, with the class frequencies of `train`. They are 0 if it takes no labels.
+std::vector<int32_t> draw_evaluation_labels(const GeneratorSpec& spec, const Dataset& train, int64_t count,
+                                            HostRandom random) {
+  std::vector<int32_t> labels(count, 0);
+  if (spec.classes == 0) return labels;
+  const std::vector<int64_t> class_counts = generator_class_counts(spec, train);
+  const int64_t total = std::accumulate(class_counts.begin(), class_counts.end(), int64_t{0});
+  for (int32_t& label : labels) {
+    // Pick a random one of the `total` images, and find its class.
+    int64_t position = random.randint(total);
+    while (position >= class_counts[label]) {
+      position -= class_counts[label];
+      ++label;
+    }
+  }
+  return labels;
+}
+
+/// Appends the images of `more` to `output`, which is empty or from the same feature extractor.
+void append_extracted(FeatureExtractor::Output& output, const FeatureExtractor::Output& more) {
+  output.count += more.count;
+  output.classes = more.classes;
+  output.width = more.width;
+  output.logits.insert(output.logits.end(), more.logits.begin(), more.logits.end());
+  output.features.insert(output.features.end(), more.features.begin(), more.features.end());
+}
+
 }  // namespace
 
 std::vector<Settings::Option> evaluation_options() { return keys_of<EvaluationOptions>(); }
@@ -234,13 +276,15 @@ struct Evaluator::Impl {
   std::map<std::string, FeatureStatistics> real_by_class;
   Dataset train_data;  // the training data
 
+  /// Returns true if nothing can be scored. `base.note` then says why.
+  bool scoring_is_off() const { return !base.note.empty(); }
   void prepare_reference(const Dataset& train);
   std::vector<std::string> run_sanity_check(std::span<const uint8_t> images);
   void choose_extractor(const EvaluationOptions& options, const DataSource& data, const ExtractorCallback& on_progress,
                         const std::string& folder);
-  Scores compare(const FeatureExtractor::Output& output, const Statistics& statistics,
-                 const Statistics& real_statistics) const;
-  Scores overlap_with(const FeatureExtractor::Output& output, const FeatureExtractor::Output& real_output) const;
+  Scores moment_scores(const FeatureExtractor::Output& output, const Statistics& statistics,
+                       const Statistics& real_statistics) const;
+  Scores pairwise_scores(const FeatureExtractor::Output& output, const FeatureExtractor::Output& real_output) const;
   Scores score(const FeatureExtractor::Output& output, const Reference& target) const;
   Scores score_images(const FeatureExtractor::Output& output, const std::vector<std::string>& classes);
   Scores score_points(std::span<const float> points, int64_t count) const;
@@ -272,27 +316,21 @@ void Evaluator::Impl::choose_extractor(const EvaluationOptions& options, const D
 /// Computes the features and statistics of the real images, and runs the sanity check of the scores. The reference for
 /// scoring is the test split if there is one, and otherwise `train`. With scope.all_real, it is both together.
 void Evaluator::Impl::prepare_reference(const Dataset& train) {
-  std::vector<int32_t> chosen;
-  std::vector<std::string> names;
-  FeatureExtractor::Output output;
-  const auto add_features = [&](const Dataset& data) {
-    chosen = evaluation_indices(data, scope.all_real ? data.count() : samples);
-    const FeatureExtractor::Output more = extractor->extract_cached(data, chosen);
-    output.count += more.count;
-    output.classes = more.classes;
-    output.width = more.width;
-    output.logits.insert(output.logits.end(), more.logits.begin(), more.logits.end());
-    output.features.insert(output.features.end(), more.features.begin(), more.features.end());
-    std::ranges::copy(class_names_at(data, chosen), std::back_inserter(names));
+  const auto choose_images = [&](const Dataset& data) {
+    return evaluation_indices(data, scope.all_real ? data.count() : samples);
   };
-  add_features(train);
+  std::vector<int32_t> chosen = choose_images(train);  // in the end, the images of `real`
+  FeatureExtractor::Output output = extractor->extract_cached(train, chosen);
+  std::vector<std::string> names = class_names_at(train, chosen);
   training = feature_statistics(output.features, output.count, output.width);
   if (base.split == "test") {
     if (!scope.all_real) {  // Replace the training images by the test images.
       output = {};
       names.clear();
     }
-    add_features(real);
+    chosen = choose_images(real);
+    append_extracted(output, extractor->extract_cached(real, chosen));
+    std::ranges::copy(class_names_at(real, chosen), std::back_inserter(names));
   }
   if (scope.all_real) base.split = "all";
   if (scope.by_class) real_by_class = class_statistics(output, names);
@@ -327,14 +365,14 @@ std::vector<std::string> Evaluator::Impl::run_sanity_check(std::span<const uint8
   const auto score_of = [&](std::span<const uint8_t> generated) {
     return score(extractor->extract(generated, half), others);
   };
-  return find_unreliable(score_of(even), score_of(blend_images(even, half, 3, 1)),
-                         {score_of(blend_images(even, half, 1, 7)), score_of(noise)});
+  return find_unreliable(score_of(even), score_of(blend_images(even, half, /*times=*/3, /*others=*/1)),
+                         {score_of(blend_images(even, half, /*times=*/1, /*others=*/7)), score_of(noise)});
 }
 
 /// Computes the scores that need only summary statistics: the Frechet distances, the Inception score and the total
 /// variation distance. `output` and `statistics` describe the generated images.
-Scores Evaluator::Impl::compare(const FeatureExtractor::Output& output, const Statistics& statistics,
-                                const Statistics& real_statistics) const {
+Scores Evaluator::Impl::moment_scores(const FeatureExtractor::Output& output, const Statistics& statistics,
+                                      const Statistics& real_statistics) const {
   Scores s = base;
   s.fd = frechet_distance(statistics.features, real_statistics.features);
   if (extractor->card().unlabeled) return s;  // its classes are transforms, not image classes
@@ -349,8 +387,8 @@ Scores Evaluator::Impl::compare(const FeatureExtractor::Output& output, const St
 }
 
 /// Computes the scores that compare pairs of generated and real images: KID, precision, recall, density and coverage.
-Scores Evaluator::Impl::overlap_with(const FeatureExtractor::Output& output,
-                                     const FeatureExtractor::Output& real_output) const {
+Scores Evaluator::Impl::pairwise_scores(const FeatureExtractor::Output& output,
+                                        const FeatureExtractor::Output& real_output) const {
   Scores s = base;
   s.kid = mean_over_groups(std::min(output.count, real_output.count), kKernelGroup, [&](int64_t g, int64_t groups) {
     const auto x = group_of(real_output.features, output.width, g, groups);
@@ -370,9 +408,9 @@ Scores Evaluator::Impl::overlap_with(const FeatureExtractor::Output& output,
 
 /// Scores the generated images whose features are `output` against the real images of `target`, with standard errors.
 Scores Evaluator::Impl::score(const FeatureExtractor::Output& output, const Reference& target) const {
-  Scores s = extended ? overlap_with(output, target.output) : base;
+  Scores s = extended ? pairwise_scores(output, target.output) : base;
   const Statistics all(output);
-  const Scores main = compare(output, all, *target.all);
+  const Scores main = moment_scores(output, all, *target.all);
   s.fd = main.fd;
   s.score = main.score;
   s.fd_logits = main.fd_logits;
@@ -389,8 +427,8 @@ Scores Evaluator::Impl::score(const FeatureExtractor::Output& output, const Refe
   for (int64_t g = 0; g < kFolds; ++g) {
     const Fold kept{.remainder = g, .complement = true};
     const FeatureExtractor::Output rest = rows_of(output, kept);
-    leave_one_out.push_back(compare(rest, Statistics(rest), target.leave_one_out[g]));
-    if (extended) overlaps.push_back(overlap_with(rows_of(subset, kept), rows_of(real_subset, kept)));
+    leave_one_out.push_back(moment_scores(rest, Statistics(rest), target.leave_one_out[g]));
+    if (extended) overlaps.push_back(pairwise_scores(rows_of(subset, kept), rows_of(real_subset, kept)));
   }
   s.estimate_standard_errors(leave_one_out);
   s.estimate_standard_errors(overlaps, static_cast<double>(subset.count) / static_cast<double>(output.count));
@@ -450,30 +488,8 @@ Scores Evaluator::Impl::score_points(std::span<const float> points, int64_t coun
 Evaluator::Impl::Samples Evaluator::Impl::generate(Generator& generator, uint64_t seed, uint64_t iteration) {
   const GeneratorSpec& spec = generator.spec();
   check_comparable(real, spec);
-  // Draw labels with the class frequencies of the training data, independently of the noise.
-  std::vector<int32_t> labels(samples);
-  HostRandom random(seed, RandomStream::kEvaluation, kServerRandomId, iteration);
-  std::vector<int64_t> wanted = train_data.class_counts_in_order(spec.class_names, spec.classes);
-  if (wanted.empty()) {
-    // The generator and the data have different classes. Draw those that they share, or else all classes equally.
-    const std::vector<int64_t> counts = train_data.class_counts();
-    wanted.assign(spec.classes, 0);
-    for (int64_t label = 0; label < train_data.classes(); ++label)
-      if (const auto found = std::ranges::find(spec.class_names, train_data.class_name(label));
-          found != spec.class_names.end())
-        wanted[found - spec.class_names.begin()] = counts[label];
-    if (std::ranges::count(wanted, 0) == spec.classes) wanted.assign(spec.classes, 1);
-  }
-  const int64_t total = std::accumulate(wanted.begin(), wanted.end(), int64_t{0});
-  if (spec.classes > 0)
-    for (int32_t& label : labels) {
-      // Pick a random one of the `total` images, and find its class.
-      int64_t position = random.randint(total);
-      while (position >= wanted[label]) {
-        position -= wanted[label];
-        ++label;
-      }
-    }
+  const std::vector<int32_t> labels = draw_evaluation_labels(
+      spec, train_data, samples, HostRandom(seed, RandomStream::kEvaluation, kServerRandomId, iteration));
 
   Samples generated;
   if (scope.by_class && spec.classes > 0)
@@ -500,7 +516,7 @@ Scores Evaluator::Impl::score(const Samples& generated) {
 
 Scores Evaluator::Impl::score(Generator& generator, uint64_t seed, uint64_t iteration) {
   // If scoring is off, skip the sampling. A generator of the wrong shape still goes on to generate(), which throws.
-  if (!base.note.empty() && generator.spec().sample == shape) return base;
+  if (scoring_is_off() && generator.spec().sample == shape) return base;
   return score(generate(generator, seed, iteration));
 }
 
@@ -566,9 +582,9 @@ Scores Evaluator::evaluate(Generator& generator, int64_t count,
   std::vector<Impl::Samples> generated;
   for (int64_t i = 0; i < count; ++i) {
     generator.set(weights(i));  // weights() may be a collective, so call it even without scores
-    if (e.base.note.empty()) generated.push_back(e.generate(generator, seed, iteration));
+    if (!e.scoring_is_off()) generated.push_back(e.generate(generator, seed, iteration));
   }
-  if (!e.base.note.empty()) return e.base;
+  if (e.scoring_is_off()) return e.base;
   std::vector<Scores> each;
   for (const GeneratorMixture& mixture : mixtures) {
     const HostRandom random(seed, RandomStream::kEvaluation, kServerRandomId, iteration, /*draw=*/1);
@@ -586,7 +602,7 @@ Scores Evaluator::evaluate(Generator& generator, int64_t count,
 
 bool Evaluator::has_train_distance() const {
   const Scores& base = impl_->base;
-  if (impl_->real.is_points()) return base.note.empty();
+  if (impl_->real.is_points()) return !impl_->scoring_is_off();
   return impl_->extractor && std::ranges::find(base.unreliable, "fd") == base.unreliable.end();
 }
 
@@ -613,7 +629,7 @@ Scores Evaluator::evaluate(const Dataset& samples) {
   Impl& e = *impl_;
   const Dataset generated = quantize(samples);
   check_comparable(e.real, generated);
-  if (!e.base.note.empty()) return e.base;
+  if (e.scoring_is_off()) return e.base;
   const std::vector<int32_t> chosen = evaluation_indices(generated, e.samples);
   if (generated.is_points()) return e.score_points(points_of(generated, chosen), std::ssize(chosen));
   return e.score_images(e.extractor->extract(generated, chosen), class_names_at(generated, chosen));

@@ -433,6 +433,7 @@ FeatureExtractor train_extractor(std::shared_ptr<Device> device, const DataSourc
     fail(ErrorCode::kUsage, "expected at most {} epochs, got {}", kMaxEpochs, options.epochs);
   const int64_t classes = std::max<int64_t>(1, data.train.classes());
   const bool unlabeled = classes == 1, few_classes = classes <= kFewClasses;
+  // A few classes teach too few features, so the network then also learns to tell rotations and blur apart.
   const Dataset train = few_classes ? make_pretext_dataset(data.train, classes) : subsample_labeled(data.train);
   ExtractorCard card{.input = {train.height(), train.width(), train.channels()},
                      .classes = train.classes(),
@@ -466,11 +467,11 @@ FeatureExtractor train_extractor(std::shared_ptr<Device> device, const DataSourc
                     .report = report});
 
   // Measure the accuracy on the test split, or on the training data if there is no usable test split.
-  const bool tested = data.test && (unlabeled || data.test->classes() > 0);
-  const Dataset& test_images = tested ? *data.test : train;
-  const Dataset test_set = tested && unlabeled ? make_pretext_dataset(test_images) : test_images;
+  const bool uses_test_split = data.test && (unlabeled || data.test->classes() > 0);
+  const Dataset& test_images = uses_test_split ? *data.test : train;
+  const Dataset test_set = uses_test_split && unlabeled ? make_pretext_dataset(test_images) : test_images;
   card.tested = test_set.count();
-  card.tested_on = tested ? "test" : "train";
+  card.tested_on = uses_test_split ? "test" : "train";
   if (!unlabeled) card.classes = classes;  // keep only the logits of untransformed images
   card.layers = json_text(extractor_layers(card.input, card.classes));
   const std::vector<float> weights = truncate_logits(*extractor_network(card), model);

@@ -45,6 +45,26 @@ Shards shards_of_labels(std::shared_ptr<Device> device, const ClassCounts& count
   return {std::move(device), one_per_class, partition, counts};
 }
 
+/// Scales down the `counts` of each large site whose size is capped. Such a site may be lying, and shards_of_labels()
+/// takes memory for every image that it claims.
+ClassCounts bounded_class_counts(ClassCounts counts, const GanConfig& gan) {
+  constexpr int64_t kMaxCappedImages = 1'000'000;
+  for (size_t n = 0; n < counts.size(); ++n)
+    if (const int64_t size = gan.shard_sizes[n]; gan.count_scale(n) < 1 && size > kMaxCappedImages)
+      for (int64_t& count : counts[n]) count = (count * kMaxCappedImages + size - 1) / size;
+  return counts;
+}
+
+/// Returns for each class the sum, over the workers, of its fraction of the worker's images.
+std::vector<double> summed_class_distributions(const ClassCounts& counts) {
+  const std::vector<int64_t> sizes = sizes_of(counts);
+  std::vector<double> sums(counts.front().size());
+  for (size_t n = 0; n < counts.size(); ++n)
+    for (size_t y = 0; y < sums.size(); ++y)
+      sums[y] += static_cast<double>(counts[n][y]) / static_cast<double>(sizes[n]);
+  return sums;
+}
+
 }  // namespace
 
 std::vector<int64_t> repeat_factors(const ClassCounts& counts) {
@@ -69,12 +89,7 @@ ClassAwareScatter::ClassAwareScatter(TrainContext& context) : context_(context) 
          rule.name);
   for (int64_t n = 0; n < gan.workers; ++n) weights_.push_back(gan.sample_counts({n}).front());
   if (!gan.conditional()) return;
-  ClassCounts counts = context.shards().class_counts();
-  // A site whose count is capped may be lying, so its class counts are scaled down to this total to bound the memory.
-  constexpr int64_t kMaxCappedImages = 1'000'000;
-  for (size_t n = 0; n < counts.size(); ++n)
-    if (const int64_t size = gan.shard_sizes[n]; gan.count_scale(n) < 1 && size > kMaxCappedImages)
-      for (int64_t& count : counts[n]) count = (count * kMaxCappedImages + size - 1) / size;
+  ClassCounts counts = bounded_class_counts(context.shards().class_counts(), gan);
   // Oversample rare classes, and raise each worker's weight by the factor by which its shard grows.
   const std::vector<int64_t> distinct = sizes_of(counts);
   const std::vector<int64_t> repeats = repeat_factors(counts);
@@ -85,11 +100,7 @@ ClassAwareScatter::ClassAwareScatter(TrainContext& context) : context_(context) 
   for (size_t n = 0; n < counts.size(); ++n)
     weights_[n] = weights_[n] * static_cast<double>(sizes[n]) / static_cast<double>(distinct[n]);
   // Each worker gets one batch, so the generator's labels follow the sum of the workers' class distributions.
-  std::vector<double> label_weights(repeats.size());
-  for (size_t n = 0; n < counts.size(); ++n)
-    for (size_t y = 0; y < repeats.size(); ++y)
-      label_weights[y] += static_cast<double>(counts[n][y]) / static_cast<double>(sizes[n]);
-  context.set_label_weights(std::move(label_weights));
+  context.set_label_weights(summed_class_distributions(counts));
   if (!context.world().is_server()) return;
   label_shards_.emplace(shards_of_labels(context.device(), counts));
   unused_samples_ = TensorBuffer(context.device(), gan.workers, gan.batch, {1, 1, 1});

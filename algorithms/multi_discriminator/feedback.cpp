@@ -39,13 +39,14 @@ Value ByzantineWorkers::attack(World& world, const Value& images) const {
   // The hook replaces a worker's gradient by gradient * factor + addend, which changes nothing for an honest worker.
   // That gradient is F_n / (N b), the worker's share of the gradient of the mean loss.
   const double samples = static_cast<double>(std::ssize(world.membership().owners()) * images.batch());
-  double constant = 0;
+  const double attacker_factor = kind_ == Attack::kSignFlip ? -scale_ : 0;  // Other attacks discard the true gradient.
+  double attacker_addend = 0;
   if (kind_ == Attack::kNan)
-    constant = NAN;
+    attacker_addend = NAN;
   else if (kind_ == Attack::kRandom || kind_ == Attack::kConstant)
-    constant = scale_;
-  const Value factor = by_worker(1, kind_ == Attack::kSignFlip ? -scale_ : 0);
-  Value addend = by_worker(0, constant / samples);
+    attacker_addend = scale_;
+  const Value factor = by_worker(/*honest=*/1, attacker_factor);
+  Value addend = by_worker(/*honest=*/0, attacker_addend / samples);
   if (kind_ == Attack::kRandom) addend = addend * randn_like(images);
   return with_gradient_hook(images, [=](const Value& gradient) { return gradient * factor + addend; });
 }
@@ -72,6 +73,7 @@ Value WeightedFeedback::generator_loss(const Model& D, const Samples& X, const W
   // Workers: train the discriminators for L steps, and compute the feedback F_n and the logits of the batch.
   const Samples fake = world_.scatter(X, {.batches = 1}).front();
   for (int64_t l = 0; l < gan_.local_steps; ++l) D.step(gan_.discriminator_loss(D, gan_.next_batch(), fake));
+  // All workers use the random numbers of worker 0, so that their logits are for the same augmentation of the batch.
   const auto shared_keys = [&](RandomStream stream) {
     RandomKey key = world_.rng().worker_key(stream, static_cast<uint32_t>(gan_.local_steps));
     key.workers = first_worker_.data();

@@ -100,9 +100,9 @@ class DryRun {
 
   /// Simulates the whole run with its scheduled failures and joins, and fills in the public totals.
   void run() {
+    const std::vector<int64_t> initial = faults.alive(1);
     for (int64_t worker = 0; worker < context.gan().workers; ++worker)
-      if (const auto initial = faults.alive(1); !std::binary_search(initial.begin(), initial.end(), worker))
-        algorithm->remove_worker(worker);
+      if (!std::ranges::binary_search(initial, worker)) algorithm->remove_worker(worker);  // It joins later.
     // The run is split into segments with the same workers and networks. A segment ends at a scheduled failure or join,
     // or before the feature discriminators start.
     const std::vector<Event>& events = faults.events();
@@ -110,18 +110,16 @@ class DryRun {
       return faults.scales_with_run() ? first_to_reach(event.iteration) : event.iteration;
     };
     const int64_t backbone_start = first_to_reach(context.gan().backbone_start);
+    const double effort_per_segment = kMaxEffort / static_cast<double>(events.size() + 1);
     size_t next_event = 0;
     for (int64_t begin = 1; begin <= iterations && world().membership().size() > 0;) {
       int64_t last = next_event < events.size() ? std::min(iteration_of(events[next_event]), iterations) : iterations;
       if (begin < backbone_start) last = std::min(last, backbone_start - 1);
-      run_segment(begin, last, kMaxEffort / static_cast<double>(events.size() + 1));
+      run_segment(begin, last, effort_per_segment);
       completed = last;
       for (; next_event < events.size() && iteration_of(events[next_event]) == last; ++next_event)
-        if (events[next_event].kind == "joined")
-          algorithm->add_worker(events[next_event].worker, events[next_event].source);
-        else
-          algorithm->remove_worker(events[next_event].worker);
-      accumulate(1);
+        apply_event(events[next_event]);
+      accumulate(1);  // the models that were sent to joining workers
       begin = last + 1;
     }
     seconds += world().trace().clock().seconds();
@@ -166,6 +164,14 @@ class DryRun {
   World& world() { return context.world(); }
   const Cost& counted() const { return static_cast<const CountingDevice&>(*context.device()).total(); }
 
+  /// Adds or removes the worker of a scheduled join or failure.
+  void apply_event(const Event& event) {
+    if (event.kind == "joined")
+      algorithm->add_worker(event.worker, event.source);
+    else
+      algorithm->remove_worker(event.worker);
+  }
+
   /// Counts the parameters that the run saves. For a Program, calls samples() and results(), as a real run does.
   void finish() {
     auto* const program = dynamic_cast<Program*>(algorithm.get());
@@ -201,6 +207,7 @@ class DryRun {
     Cost segment_cost;
     double effort = 0;
     int64_t i = begin;
+    // Stop early only at the end of a period, so that the extrapolated part has its share of periodic actions.
     while (i <= last && (effort < max_effort || !world().trace().ends_period())) {
       const Cost before = counted();
       world().rng().set_iteration(i - 1);
@@ -212,15 +219,15 @@ class DryRun {
       const int64_t messages = track_extremes(trace.entries());
       // If this iteration equals the previous one, so do all until the next periodic action.
       int64_t repeats = 1;
-      int64_t clock_replays = 1;
+      int64_t clock_replays = 0;
       if (trace.entries() == previous_ && !every_iteration_) {
         repeats = std::min(trace.next_change() - 1, last) - i + 1;
-        clock_replays += trace.repeat(repeats - 1, alive);
-      } else if (trace.next_change() > i + 1) {
+        clock_replays = trace.repeat(repeats - 1, alive);
+      } else if (trace.next_change() > i + 1) {  // The next iteration may repeat this one.
         previous_ = trace.entries();
       }
       effort += kOperation * static_cast<double>(step.launches) + kMessage * static_cast<double>(messages) +
-                kTimed * static_cast<double>((clock_replays - 1) * messages);
+                kTimed * static_cast<double>(clock_replays * messages);
       segment_cost += step * static_cast<double>(repeats);
       i += repeats;
     }
@@ -280,6 +287,39 @@ int64_t evaluation_bytes(const TrainContext& context, const DataShape& data) {
     extractor->extract(std::vector<uint8_t>(data.sample.size()), 1);
   }
   return counting.allocated_bytes() - before;
+}
+
+/// Returns the section "memory" of plan(), for a completed dry run.
+json planned_memory_json(const DryRun& run, const DataShape& data) {
+  const GanConfig& gan = run.context.gan();
+  json memory = memory_json(run.context, data);
+  const BatchedModel::Memory at_workers = run.context.state().memory(/*with_server=*/false);
+  memory["results"] = run.result_parameters * int64_t{sizeof(float)};
+  memory["per_worker"] = at_workers.total() / gan.workers;
+  if (const int64_t bytes = gan.cached_bytes_per_sample()) memory["features_per_sample"] = bytes;
+  memory["checkpoint_per_worker"] = (at_workers.weights + at_workers.moments) / gan.workers;
+  return memory;
+}
+
+/// Returns the section "traffic" of plan(), for a completed dry run.
+json planned_traffic_json(const DryRun& run, const DataShape& data) {
+  WeightedStats ordinary, exchange;
+  ordinary.add(run.ordinary, 1);
+  exchange.add(run.exchange, 1);
+  const auto sides = [&](int64_t participant) {
+    return json{{"per_iteration", ordinary.sides(participant)},
+                {"per_exchange", exchange.sides(participant)},
+                {"total", run.total.sides(participant)}};
+  };
+  const int64_t first_worker = run.faults.alive(1).front();
+  json traffic = {{"per_iteration", max_worker_bytes_json(run.ordinary)},
+                  {"per_exchange", max_worker_bytes_json(run.exchange)},
+                  {"total", run.total.traffic()},
+                  {"server", sides(kServer)},
+                  {"worker", sides(first_worker)}};
+  for (int64_t worker = 0; worker < std::ssize(data.workers); ++worker)  // At sites, workers may get unequal turns.
+    traffic["by_worker"].push_back(run.total.sides(worker));
+  return traffic;
 }
 
 }  // namespace
@@ -419,7 +459,6 @@ json plan(const Settings& settings, const DataShape& data, bool every_iteration)
   DryRun run(settings, data, every_iteration);
   run.run();
   const GanConfig& gan = run.context.gan();
-  const std::vector<int64_t> initial_workers = run.faults.alive(1);
 
   json result;
   result["algorithm"] = config_of(settings).algorithm.name;
@@ -437,28 +476,8 @@ json plan(const Settings& settings, const DataShape& data, bool every_iteration)
       {"flops", per_iteration.flops}, {"bytes", per_iteration.bytes}, {"launches", per_iteration.launches}};
   if (run.estimated) result["estimated"] = true;
   result["seconds_simulated"] = run.seconds;
-  result["memory"] = memory_json(run.context, data);
-  const BatchedModel::Memory at_workers = run.context.state().memory(/*with_server=*/false);
-  result["memory"]["results"] = run.result_parameters * int64_t{sizeof(float)};
-  result["memory"]["per_worker"] = at_workers.total() / gan.workers;
-  if (const int64_t bytes = gan.cached_bytes_per_sample()) result["memory"]["features_per_sample"] = bytes;
-  result["memory"]["checkpoint_per_worker"] = (at_workers.weights + at_workers.moments) / gan.workers;
-
-  WeightedStats ordinary, exchange;
-  ordinary.add(run.ordinary, 1);
-  exchange.add(run.exchange, 1);
-  const auto sides = [&](int64_t participant) {
-    return json{{"per_iteration", ordinary.sides(participant)},
-                {"per_exchange", exchange.sides(participant)},
-                {"total", run.total.sides(participant)}};
-  };
-  result["traffic"] = {{"per_iteration", max_worker_bytes_json(run.ordinary)},
-                       {"per_exchange", max_worker_bytes_json(run.exchange)},
-                       {"total", run.total.traffic()},
-                       {"server", sides(kServer)},
-                       {"worker", sides(initial_workers.front())}};
-  for (int64_t worker = 0; worker < std::ssize(data.workers); ++worker)  // At sites, workers may get unequal turns.
-    result["traffic"]["by_worker"].push_back(run.total.sides(worker));
+  result["memory"] = planned_memory_json(run, data);
+  result["traffic"] = planned_traffic_json(run, data);
   return result;
 }
 

@@ -97,6 +97,22 @@ Settings default_settings(const AlgorithmKind& algorithm) {
   return settings;
 }
 
+/// Returns the common settings with only algorithm.name and run.plugins read from `texts` and `overrides`.
+Settings read_algorithm_and_plugins(const std::vector<TomlText>& texts, const std::vector<std::string>& overrides,
+                                    const std::string& origin_of_overrides) {
+  Settings settings = common_settings();
+  for (const TomlText& text : texts) {
+    const nlohmann::json table = parse_toml(text.text, text.origin);
+    for (const auto& [section, key] : {std::pair{"run", "plugins"}, {"algorithm", "name"}})
+      if (const auto found = table.find(section); found != table.end() && found->is_object() && found->contains(key))
+        settings.read_toml(fmt::format("{}.{} = {}", section, key, to_toml((*found)[key])), text.origin);
+  }
+  for (const std::string& assignment : overrides)
+    if (assignment.starts_with("algorithm.name") || assignment.starts_with("run.plugins"))
+      settings.set(assignment, origin_of_overrides);
+  return settings;
+}
+
 }  // namespace
 
 Settings detail::with_algorithm(const Settings& settings, const std::string& name) {
@@ -118,19 +134,13 @@ Settings resolve_upgraded(const std::string& toml, const std::string& origin, co
                           const std::string& origin_of_overrides) {
   const std::vector<TomlText> texts = with_bases(toml, origin);
   // The set of keys depends on the algorithm, which may come from a plugin, so read these two keys first.
-  Settings early_settings = common_settings();
-  for (const TomlText& text : texts) {
-    const nlohmann::json table = parse_toml(text.text, text.origin);
-    for (const auto& [section, key] : {std::pair{"run", "plugins"}, {"algorithm", "name"}})
-      if (const auto found = table.find(section); found != table.end() && found->is_object() && found->contains(key))
-        early_settings.read_toml(fmt::format("{}.{} = {}", section, key, to_toml((*found)[key])), text.origin);
-  }
-  for (const std::string& assignment : overrides)
-    if (assignment.starts_with("algorithm.name") || assignment.starts_with("run.plugins"))
-      early_settings.set(assignment, origin_of_overrides);
+  const Settings early_settings = read_algorithm_and_plugins(texts, overrides, origin_of_overrides);
   check_plugins(early_settings, origin);
   Settings settings = default_settings(algorithm_of(early_settings));
-  for (const TomlText& text : texts) settings.read_toml(text.text, text.origin, /*quiet=*/&text != &texts.back());
+  for (const TomlText& text : texts) {
+    const bool is_base_preset = &text != &texts.back();
+    settings.read_toml(text.text, text.origin, /*quiet=*/is_base_preset);
+  }
   // A file that gives a budget and no iterations spends the budget, whatever the preset that it extends says.
   const nlohmann::json run = parse_toml(toml, origin).value("run", nlohmann::json::object());
   const bool is_program = algorithm_of(early_settings).is_program;

@@ -51,6 +51,42 @@ void erase_removed_keys(json& config) {
   erase("world", "server", "auto");
 }
 
+struct UnknownKey {
+  std::string key;  ///< "section.name"
+  json value;
+};
+
+/// Erases from `config` the keys that this build does not know, and returns them. A plugin may declare algorithm.*
+/// keys, so those stay if the run `has_plugins`.
+std::vector<UnknownKey> erase_unknown_keys(json& config, bool has_plugins) {
+  const std::vector<std::string> known = keys_of_all_algorithms();
+  const json before = config;
+  std::vector<UnknownKey> erased;
+  for (const auto& [section, keys] : before.items()) {
+    if (!keys.is_object() || (has_plugins && section == "algorithm")) continue;
+    for (const auto& [name, value] : keys.items()) {
+      const std::string key = section + "." + name;
+      if (std::ranges::count(known, key) > 0) continue;
+      config[section].erase(name);
+      erased.push_back({key, value});
+    }
+  }
+  return erased;
+}
+
+/// Formats `table` as TOML, with one line "section.name = value" for each key.
+std::string dotted_key_toml(const json& table) {
+  std::string text;
+  for (const auto& [section, keys] : table.items()) {
+    if (!keys.is_object())
+      text += fmt::format("{} = {}\n", toml_key(section), to_toml(keys));
+    else
+      for (const auto& [name, value] : keys.items())
+        text += fmt::format("{}.{} = {}\n", toml_key(section), toml_key(name), to_toml(value));
+  }
+  return text;
+}
+
 }  // namespace
 
 std::string upgrade_config(const std::string& text, const std::string& origin, ConfigUse use) {
@@ -65,35 +101,20 @@ std::string upgrade_config(const std::string& text, const std::string& origin, C
     for (const char* key : {"images", "conditions"}) table["data"].emplace(key, "");
   erase_removed_keys(table);
 
-  const std::vector<std::string> known = keys_of_all_algorithms();
   const bool has_plugins = !stored.value("/run/plugins"_json_pointer, json()).empty();
   if (const json name = stored.value("/algorithm/name"_json_pointer, json());
       name.is_string() && !has_plugins && use != ConfigUse::kInspect)
     algorithm_kind(name.get<std::string>());  // Throws for the run of another program.
-  // Remove the keys that this build does not know. A plugin may declare algorithm.* keys, so those stay.
-  for (const auto& [section, keys] : stored.items())
-    for (const auto& [name, value] : keys.items()) {
-      const std::string key = section + "." + name;
-      if (!keys.is_object() || section == "privacy" || std::ranges::count(known, key) > 0) continue;
-      if ((has_plugins && section == "algorithm") || !table[section].contains(name)) continue;
-      table[section].erase(name);
-      const std::string problem = fmt::format("{} was written by {}, and has {:.100} = {:.100}, which {} does not know",
-                                              origin, format.writer, key, to_toml(value), build_name());
-      if (use != ConfigUse::kInspect)
-        fail(ErrorCode::kUsage, "{}; use that build, or remove the key to go on without it; or did you mean \"{}\"?",
-             problem, nearest(key.substr(0, 200), known));
-      log_warning("warning: {}; ignoring it", problem);
-    }
-  if (table == stored) return text;  // Nothing has changed, so error messages keep their line numbers.
-  std::string upgraded;
-  for (const auto& [section, keys] : table.items()) {
-    if (!keys.is_object())
-      upgraded += fmt::format("{} = {}\n", toml_key(section), to_toml(keys));
-    else
-      for (const auto& [name, value] : keys.items())
-        upgraded += fmt::format("{}.{} = {}\n", toml_key(section), toml_key(name), to_toml(value));
+  for (const UnknownKey& unknown : erase_unknown_keys(table, has_plugins)) {
+    const std::string problem = fmt::format("{} was written by {}, and has {:.100} = {:.100}, which {} does not know",
+                                            origin, format.writer, unknown.key, to_toml(unknown.value), build_name());
+    if (use != ConfigUse::kInspect)
+      fail(ErrorCode::kUsage, "{}; use that build, or remove the key to go on without it; or did you mean \"{}\"?",
+           problem, nearest(unknown.key.substr(0, 200), keys_of_all_algorithms()));
+    log_warning("warning: {}; ignoring it", problem);
   }
-  return config_header() + upgraded;
+  if (table == stored) return text;  // Nothing has changed, so error messages keep their line numbers.
+  return config_header() + dotted_key_toml(table);
 }
 
 }  // namespace agon

@@ -26,12 +26,13 @@ int64_t Deadline::update(RunSchedule& schedule, int64_t iteration, double elapse
                : HUGE_VAL;
   };
   const auto window_steps = static_cast<double>(iteration - middle.iteration);
-  if (window_steps < 1) return iteration + 1;
+  if (window_steps < 1) return iteration + 1;  // There is no speed to measure yet.
   // Take the faster of the last two windows, because a single stall, such as autotuning, slows only one of them.
   const double step_seconds = std::max(1e-9, std::min(seconds_per_step(first, middle), seconds_per_step(middle, now)));
   const double predicted_end = elapsed + step_seconds * static_cast<double>(schedule.last() - iteration);
   const int64_t longest = schedule.longest_after(iteration);
   const bool has_two_windows = first.iteration < middle.iteration;
+  // A single window may include a stall, so it is trusted only once half of the budget is spent.
   const bool is_warmed_up = elapsed > (has_two_windows ? kWarmup : 0.5) * budget_;
   const bool misses_budget = std::abs(predicted_end - budget_) > kSlack * budget_;
   if (longest > iteration && is_warmed_up && misses_budget) {

@@ -21,9 +21,10 @@ MembershipManager::MembershipManager(const Settings& settings, TrainContext& con
       observers_(observers),
       schedule_(settings, context.gan().workers, iterations_of(settings), context.gan().seed) {
   const std::vector<int64_t> initial = schedule_.alive(1);
-  for (int64_t worker = 0; worker < context.gan().workers; ++worker)
-    if (!std::ranges::binary_search(initial, worker) || (!is_connected(worker) && !rolls_back))
-      algorithm.remove_worker(worker);
+  for (int64_t worker = 0; worker < context.gan().workers; ++worker) {
+    const bool joins_later = !std::ranges::binary_search(initial, worker);
+    if (joins_later || (!is_connected(worker) && !rolls_back)) algorithm.remove_worker(worker);
+  }
 }
 
 bool MembershipManager::is_connected(int64_t worker) const {
@@ -87,12 +88,13 @@ std::vector<int64_t> MembershipManager::resynchronize(const std::string& advice)
       processes.reconfigure();
       const RunState state = RunState::broadcast(context_.world(), context_.is_site());
       // The failure may have interrupted the ranks before or after they removed a worker, so they must agree on each.
-      std::vector<int64_t> removed;
-      std::vector<int64_t> alive;
+      std::vector<int64_t> removed;  // by any rank
+      std::vector<int64_t> alive;    // includes those that this rank has yet to remove, which the caller does
       for (int64_t worker = 0; worker < context_.gan().workers; ++worker) {
-        const bool is_gone = collectives::any_about(world, worker, !workers.is_alive(worker));
-        if (is_gone) removed.push_back(worker);
-        if (!is_gone || workers.is_alive(worker)) alive.push_back(worker);
+        const bool is_removed_here = !workers.is_alive(worker);
+        const bool is_removed_anywhere = collectives::any_about(world, worker, is_removed_here);
+        if (is_removed_anywhere) removed.push_back(worker);
+        if (!is_removed_anywhere || !is_removed_here) alive.push_back(worker);
       }
       if (alive != workers.alive()) set_alive(state, alive);  // This site was wrong about another site's worker.
       // With fewer models than workers, the models roam, and the ranks must also agree on which workers hold them.

@@ -27,9 +27,10 @@ class AllWorkersFailed : public Error {
 /// collective.
 class MembershipManager {
  public:
-  /// Removes the workers that join later or are not connected, without reporting them. If the run `rolls_back`,
-  /// disconnected workers stay until roll_back(). All later changes go to Observer::on_event(). The references must
-  /// outlive this object.
+  /// Sets the workers that the run starts with. `algorithm` is built with all of them, so this takes out those that the
+  /// FaultSchedule adds only at a later iteration, and those whose process is not connected. Neither is reported as an
+  /// event; all later changes go to Observer::on_event(). If the run `rolls_back` to a checkpoint, disconnected workers
+  /// stay until roll_back() reports them as lost. The references must outlive this object.
   MembershipManager(const Settings& settings, TrainContext& context, Algorithm& algorithm, const Observers& observers,
                     bool rolls_back);
 

@@ -10,6 +10,16 @@
 #include "engine/text.h"
 
 namespace agon {
+namespace {
+
+/// Returns the mixture of worker `holder`. Returns the first of `mixtures` if that worker has none, which happens
+/// before the first evaluation has chosen a holder, and after the holder has failed.
+const GeneratorMixture& mixture_held_by(int64_t holder, const std::vector<GeneratorMixture>& mixtures) {
+  const auto found = std::ranges::find(mixtures, holder, &GeneratorMixture::holder);
+  return found == mixtures.end() ? mixtures.front() : *found;
+}
+
+}  // namespace
 
 OutputGenerator::OutputGenerator(TrainContext& context, const Algorithm& algorithm, const DataSource& data)
     : context_(context), algorithm_(algorithm), data_(data) {
@@ -37,19 +47,20 @@ GeneratorWeights OutputGenerator::fetch(int64_t index) {
 
 std::vector<MixtureComponent> OutputGenerator::gather(const std::function<void(int64_t worker, Generator&)>& visit) {
   const std::vector<GeneratorMixture> mixtures = algorithm_.mixtures();
-  if (mixtures.empty()) return {{fetch(0)}};
-  const auto top = std::ranges::find(mixtures, top_mixture_, &GeneratorMixture::holder);
-  const GeneratorMixture& mixture = top == mixtures.end() ? mixtures.front() : *top;
-  std::vector<MixtureComponent> components(mixture.members.size());
+  if (mixtures.empty()) return {{fetch(0)}};  // The output is a single generator.
+  const GeneratorMixture& best = mixture_held_by(top_mixture_, mixtures);
   const bool is_server = context_.world().is_server();
-  // Only rank 0 knows the ranking, so all generators are fetched.
+  const bool visits = is_server && visit;
+  std::vector<MixtureComponent> components(best.members.size());
+  // Fetching a generator is a collective, and only rank 0 knows which mixture scored best in the last evaluation. So
+  // all generators are fetched, and `visit` sees them on the way, which saves the caller a second transfer.
   for (int64_t i = 0; i < algorithm_.num_generators(); ++i) {
     GeneratorWeights weights = algorithm_.generator_weights(i);
-    if (is_server && (visit || std::ranges::count(mixture.members, i) > 0))
-      weights = model_->recalibrate(std::move(weights));
+    const bool is_in_output = is_server && std::ranges::count(best.members, i) > 0;
+    if (is_in_output || visits) weights = model_->recalibrate(std::move(weights));
     for (size_t j = 0; j < components.size(); ++j)
-      if (mixture.members[j] == i) components[j] = {weights, mixture.weights[j]};
-    if (visit && is_server) visit(context_.membership().owners()[i], load({{std::move(weights)}}));
+      if (best.members[j] == i) components[j] = {weights, best.weights[j]};
+    if (visits) visit(context_.membership().owners()[i], load({{std::move(weights)}}));
   }
   return components;
 }

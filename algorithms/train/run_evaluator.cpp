@@ -21,42 +21,68 @@ bool are_comparable(const nlohmann::json& a, const nlohmann::json& b) {
   return true;
 }
 
-/// Returns a report on the final generator from every site. Each process calls `inspect` on the data of its own sites,
-/// and the reports are then all-gathered as arrays of int32, one per worker. Collective.
+/// Replaces the report of each of `sites` by the one from that site's process. The reports are all-gathered as rows of
+/// int32, and each worker sends that of its site. `site_of` [workers] holds indices into `sites`. Collective.
+void all_gather_site_reports(const TrainContext& context, const std::vector<size_t>& site_of,
+                             std::vector<DiagnosedSite>& sites) {
+  using Row = std::array<int32_t, sizeof(SiteReport) / sizeof(int32_t)>;
+  std::vector<int32_t> values;  // [local workers, Row]
+  for (int64_t worker = 0; worker < std::ssize(site_of); ++worker) {
+    if (!context.membership().replica_of(worker)) continue;
+    const auto row = std::bit_cast<Row>(sites[site_of[worker]].report);
+    values.insert(values.end(), row.begin(), row.end());
+  }
+  // A report holds percentages and class numbers. The gather rejects values outside their range.
+  constexpr int32_t kNotMeasured = -1;
+  const auto max_value = static_cast<int32_t>(std::max<int64_t>(100, context.gan().generator.classes));
+  values = collectives::all_gather<int32_t>(context.world(), values, Row().size(),
+                                            {"results of the final check", kNotMeasured, max_value, kNotMeasured});
+  for (auto next = values.begin(); const int64_t worker : context.membership().owners()) {
+    Row row;
+    for (int32_t& value : row) value = *next++;
+    sites[site_of[worker]].report = std::bit_cast<SiteReport>(row);
+  }
+}
+
+/// Returns a report on the final generator from every site. Each process calls inspect(images, indices, share) for its
+/// own sites, because the images do not leave them. Collective.
 std::vector<DiagnosedSite> inspect_sites(const TrainContext& context, const Sites& data, const auto& inspect) {
   const GanConfig& gan = context.gan();
-  const double total = gan.mean_shard_size() * static_cast<double>(gan.workers);
+  const double total_images = gan.mean_shard_size() * static_cast<double>(gan.workers);
+  const size_t classes = data.all().workers.front().size();
   std::vector<DiagnosedSite> sites;
-  std::vector<size_t> site_of;  // [workers]
-  using Values = std::array<int32_t, sizeof(SiteReport) / sizeof(int32_t)>;
-  std::vector<int32_t> values;  // [local workers, Values]
+  std::vector<size_t> site_of;  // [workers]; a site's workers have consecutive numbers
   for (const DatasetMetadata& metadata : data.metadata()) {
-    DiagnosedSite site{metadata.site, 0, std::vector<int64_t>(data.all().workers.front().size())};
+    DiagnosedSite site{.name = metadata.site, .share = 0, .class_counts = std::vector<int64_t>(classes)};
     std::vector<int32_t> indices;
-    int64_t local_workers = 0;
+    bool is_local = false;
     const int64_t first_worker = std::ssize(site_of);
     for (int64_t n = first_worker; n < first_worker + std::ssize(metadata.workers); ++n) {
       site_of.push_back(sites.size());
-      site.share += gan.sample_counts({n}).front() / total;
+      site.share += gan.sample_counts({n}).front() / total_images;
       std::ranges::transform(site.class_counts, data.all().workers[n], site.class_counts.begin(), std::plus());
       std::ranges::copy(data.partition().shards[n], std::back_inserter(indices));
-      if (context.membership().replica_of(n)) ++local_workers;
+      if (context.membership().replica_of(n)) is_local = true;
     }
-    const auto site_values =
-        std::bit_cast<Values>(local_workers > 0 ? inspect(data.local_dataset(), indices, site.share) : SiteReport());
-    for (int64_t i = 0; i < local_workers; ++i) values.insert(values.end(), site_values.begin(), site_values.end());
+    if (is_local) site.report = inspect(data.local_dataset(), indices, site.share);
     sites.push_back(std::move(site));
   }
-  // A report holds percentages and class numbers. The gather rejects values outside their range.
-  const auto max_value = static_cast<int32_t>(std::max<int64_t>(100, gan.generator.classes));
-  values = collectives::all_gather<int32_t>(context.world(), values, Values().size(),
-                                            {"results of the final check", -1, max_value, -1});
-  for (auto row = values.begin(); const int64_t worker : context.membership().owners()) {
-    Values report;
-    for (int32_t& value : report) value = *row++;
-    sites[site_of[worker]].report = std::bit_cast<SiteReport>(report);
-  }
+  all_gather_site_reports(context, site_of, sites);
   return sites;
+}
+
+/// Returns the number of training steps that one iteration of the algorithm `kind` stands for.
+int64_t steps_in_iteration(const AlgorithmKind& kind, const GanConfig& gan) {
+  if (kind.takes_turns) return gan.local_steps;
+  if (kind.iterates_over_epochs) return epoch_iterations(gan.mean_shard_size(), 1, gan.batch);
+  return 1;
+}
+
+/// Appends `teacher_problem`, which may be empty, to the `diagnosis` of the generator.
+Diagnosis with_teacher_problem(const Diagnosis& diagnosis, const std::string& teacher_problem) {
+  if (teacher_problem.empty()) return diagnosis;
+  if (diagnosis.kind == Diagnosis::kNone) return {Diagnosis::kPoorFit, teacher_problem};
+  return {diagnosis.kind, diagnosis.text + ". Also, " + teacher_problem};
 }
 
 }  // namespace
@@ -158,22 +184,17 @@ Diagnosis RunEvaluator::diagnose_collapse(const std::vector<MixtureComponent>& c
   constexpr int64_t kMinSteps = 200;           // Shorter runs are not diagnosed.
   constexpr int64_t kMinStepsForLooks = 1000;  // for comparing the samples' appearance with that of real images
   constexpr int64_t kMinHeldOut = 50;          // images, for testing the teacher
-  constexpr double kMaxRegression = 3;         // factor by which the last Frechet distance may exceed the best
   const World& world = context_.world();
   const GanConfig& gan = context_.gan();
-  const AlgorithmKind& kind = algorithm_of(settings_);
-  int64_t steps_per_iteration = 1;
-  if (kind.takes_turns)
-    steps_per_iteration = gan.local_steps;
-  else if (kind.iterates_over_epochs)
-    steps_per_iteration = epoch_iterations(gan.mean_shard_size(), 1, gan.batch);
-  const int64_t steps = world.iteration() * steps_per_iteration;
-  if (steps < kMinSteps || gan.generator.sample.flat()) return {};
-  if (!data_.sites && !world.is_server()) return {};
+  const int64_t steps = world.iteration() * steps_in_iteration(algorithm_of(settings_), gan);
+  const bool generates_images = !gan.generator.sample.flat();
+  if (steps < kMinSteps || !generates_images) return {};
+  if (!data_.sites && !world.is_server()) return {};  // Without sites, rank 0 has all images and checks alone.
   Generator generator(context_.device(), output_.spec());
   generator.set(components);
   const DiagnosticSamples samples = diagnostic_samples(generator);
-  const auto teacher = gan.teacher && gan.teacher->steps >= TeacherConfig::kMinSteps ? output_.teacher() : nullptr;
+  const bool has_trained_teacher = gan.teacher && gan.teacher->steps >= TeacherConfig::kMinSteps;
+  const auto teacher = has_trained_teacher ? output_.teacher() : nullptr;
   // Samples that contain real conditions are only as varied as those.
   const bool compares_looks = steps >= kMinStepsForLooks && gan.generator.condition_channels == 0;
   const auto inspect = [&](const Dataset& real, const std::vector<int32_t>& indices, double share) {
@@ -183,28 +204,32 @@ Diagnosis RunEvaluator::diagnose_collapse(const std::vector<MixtureComponent>& c
   if (data_.sites)
     sites = inspect_sites(context_, *data_.sites, inspect);
   else
-    sites.push_back({"", 1, data_.train.class_counts(), inspect(data_.train, {}, 1)});
+    sites.push_back({.share = 1, .class_counts = data_.train.class_counts(), .report = inspect(data_.train, {}, 1)});
   Diagnosis diagnosis = diagnose_generator(sites, gan.generator);
-  // Training has diverged if the last Frechet distance is far above the best. Best::metric holds the negated distance.
-  const nlohmann::json last_distance = scores_json_->value("fd_train", scores_json_->value("fd", nlohmann::json()));
-  if (diagnosis.kind != Diagnosis::kCollapsed && best_ && last_distance.is_number() &&
-      last_distance.get<double>() > kMaxRegression * -best_->metric.first)
-    diagnosis = {
-        Diagnosis::kDiverged,
-        fmt::format("training has diverged: the Frechet distance rose from {:.3g} at iteration {} to {:.3g} ({}); try "
-                    "another --seed or lower learning rates",
-                    -best_->metric.first, json_text(best_->record->at("iteration")), last_distance.get<double>(),
-                    scores_json_->value("features", "unknown features"))};
+  if (diagnosis.kind != Diagnosis::kCollapsed) diagnosis = diagnose_divergence().value_or(diagnosis);
   // Judge the teacher on held-out images if there are enough, because it can memorize even meaningless training labels.
   if (teacher && !data_.sites && data_.test && data_.test->classes() > 0 && data_.test->count() >= kMinHeldOut) {
     sites[0].class_counts = data_.test->class_counts();
     sites[0].report.class_recall =
         inspect_site(samples, teacher.get(), *data_.test, {}, 1, /*compares_looks=*/false).class_recall;
   }
-  const std::string teacher_problem = diagnose_teacher(sites);
-  if (teacher_problem.empty()) return diagnosis;
-  if (diagnosis.kind == Diagnosis::kNone) return {Diagnosis::kPoorFit, teacher_problem};
-  return {diagnosis.kind, diagnosis.text + ". Also, " + teacher_problem};
+  return with_teacher_problem(diagnosis, diagnose_teacher(sites));
+}
+
+std::optional<Diagnosis> RunEvaluator::diagnose_divergence() const {
+  constexpr double kMaxRegression = 3;  // factor by which the last Frechet distance may exceed the best
+  const nlohmann::json last = scores_json_->value("fd_train", scores_json_->value("fd", nlohmann::json()));
+  if (!best_ || !last.is_number()) return std::nullopt;
+  const double last_distance = last.get<double>();
+  const double best_distance = -best_->metric.first;  // The metric is negated, so that higher is better.
+  const bool has_diverged = last_distance > kMaxRegression * best_distance;
+  if (!has_diverged) return std::nullopt;
+  return Diagnosis{
+      Diagnosis::kDiverged,
+      fmt::format("training has diverged: the Frechet distance rose from {:.3g} at iteration {} to {:.3g} ({}); try "
+                  "another --seed or lower learning rates",
+                  best_distance, json_text(best_->record->at("iteration")), last_distance,
+                  scores_json_->value("features", "unknown features"))};
 }
 
 void RunEvaluator::add_to(Summary& summary) const {

@@ -73,6 +73,8 @@ class RunEvaluator {
   Evaluation evaluate_mixtures(const std::vector<GeneratorMixture>& mixtures);
   /// Makes the winner of `evaluation` the best generator if it beats the previous one.
   void update_best(Evaluation& evaluation);
+  /// Returns a diagnosis if the last Frechet distance is far above the best one of the run.
+  std::optional<Diagnosis> diagnose_divergence() const;
 
   const Settings& settings_;
   const DataSource& data_;

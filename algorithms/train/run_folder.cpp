@@ -148,14 +148,49 @@ void prune_best_snapshots(const Folder& checkpoints) {
 /// Returns whether `entry` may have been left by a run that failed before it wrote config.toml.
 bool is_leftover(const fs::directory_entry& entry) {
   const std::string name = entry.path().filename().string();
-  if (name == ".lock" || name == kRunIdFile || name == kSitesFile || name == "audit.jsonl" || name == kStatusFile ||
-      name == kStatusLockFile || name == ".offer" || (name.starts_with(".") && name.ends_with(".partial")))
-    return true;
+  const bool is_bookkeeping = name == ".lock" || name == kRunIdFile || name == kSitesFile || name == "audit.jsonl" ||
+                              name == kStatusFile || name == kStatusLockFile || name == ".offer";
+  const bool is_partial_write = name.starts_with(".") && name.ends_with(".partial");
+  if (is_bookkeeping || is_partial_write) return true;
   std::error_code ignored;
-  if ((name != "samples" && name != "checkpoints") || entry.is_symlink(ignored) || !entry.is_directory(ignored))
-    return false;
+  const bool is_output_folder =
+      (name == "samples" || name == "checkpoints") && !entry.is_symlink(ignored) && entry.is_directory(ignored);
+  if (!is_output_folder) return false;
   const fs::directory_iterator inside(entry.path(), ignored);
   return std::all_of(begin(inside), end(inside), is_leftover);
+}
+
+/// Prepares summary.json, and removes the reports of an earlier failure, for a run that starts after `iteration`. The
+/// summary stays, marked as interrupted, only if it describes that iteration.
+void reset_run_status(const Folder& folder, json summary, int64_t iteration) {
+  std::vector<std::string> outdated = {"failure.txt", kDivergedFile};
+  const bool is_current = summary.is_object() && iteration > 0 && summary.value("iterations", json()) == iteration;
+  if (is_current) {
+    summary["interrupted"] = true;
+    folder.write("summary.json", json_text(summary, 2) + "\n");
+  } else {
+    outdated.push_back("summary.json");
+  }
+  for (const std::string& name : outdated) folder.remove(name);
+}
+
+/// Puts back the best generator as of the checkpoint of `iteration`. Removes its file if there was none by then.
+void restore_best_generator(const Folder& folder, int64_t iteration) {
+  std::error_code ignored;
+  if (const std::string snapshot = folder / best_snapshot(iteration); fs::exists(snapshot))
+    write_atomically(folder / kBestGeneratorFile, read_text(snapshot));
+  else
+    fs::remove(folder / kBestGeneratorFile, ignored);
+}
+
+/// Deletes the files of those `samples` and `cell_samples` that were written after `iteration`.
+void remove_samples_after(int64_t iteration, const std::vector<std::string>& samples,
+                          const std::vector<CellSample>& cell_samples) {
+  std::error_code ignored;
+  for (const std::string& image : samples)
+    if (std::atoll(fs::path(image).stem().c_str()) > iteration) fs::remove(image, ignored);
+  for (const CellSample& sample : cell_samples)
+    if (sample.iteration > iteration) fs::remove(sample.path, ignored);
 }
 
 }  // namespace
@@ -227,7 +262,8 @@ RunFolder::~RunFolder() = default;
 void RunFolder::on_train_begin(const Trainer& trainer) {
   trainer_ = &trainer;
   const std::string metrics_path = *folder_ / "metrics.jsonl";
-  const std::vector<std::string> samples = list_samples(path_);  // Links are refused before anything changes.
+  // Listing refuses symbolic links that lead out of the folder, so it comes before any file changes.
+  const std::vector<std::string> samples = list_samples(path_);
   const std::vector<CellSample> cell_samples = list_cell_samples(path_);
   // Keep the metrics up to the iteration from which the run resumes.
   std::string metrics_text;
@@ -250,29 +286,12 @@ void RunFolder::on_train_begin(const Trainer& trainer) {
   config.sync();
   metrics.write(metrics_text.data(), metrics_text.size());
   metrics.sync();
-  // The summary stays only if it describes the iteration from which the run resumes.
-  std::vector<std::string> outdated = {"failure.txt", kDivergedFile};
-  json summary = read_summary(path_);
-  if (summary.is_object() && trainer.iteration() > 0 && summary.value("iterations", json()) == trainer.iteration()) {
-    summary["interrupted"] = true;
-    folder_->write("summary.json", json_text(summary, 2) + "\n");
-  } else {
-    outdated.push_back("summary.json");
-  }
-  for (const std::string& name : outdated) folder_->remove(name);
+  reset_run_status(*folder_, read_summary(path_), trainer.iteration());
   config.commit();
   metrics.commit();
   metrics_ = std::make_unique<LineFile>(metrics_path);
-  // Restore the best generator as of that iteration, and remove the samples of later iterations.
-  std::error_code ignored;
-  if (const std::string best = *folder_ / best_snapshot(trainer.iteration()); fs::exists(best))
-    write_atomically(*folder_ / kBestGeneratorFile, read_text(best));
-  else
-    fs::remove(*folder_ / kBestGeneratorFile, ignored);
-  for (const std::string& image : samples)
-    if (std::atoll(fs::path(image).stem().c_str()) > trainer.iteration()) fs::remove(image, ignored);
-  for (const CellSample& sample : cell_samples)
-    if (sample.iteration > trainer.iteration()) fs::remove(sample.path, ignored);
+  restore_best_generator(*folder_, trainer.iteration());
+  remove_samples_after(trainer.iteration(), samples, cell_samples);
 }
 
 void RunFolder::on_log(const LogRecord& record) {

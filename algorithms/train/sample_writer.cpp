@@ -15,6 +15,35 @@
 #include "engine/nn/graph/model_limits.h"
 
 namespace agon {
+namespace {
+
+struct PreviewLayout {
+  int64_t rows;
+  int64_t columns;
+};
+
+/// Lays out a grid of about `side` x `side` images of shape `tile`, with fewer if they are large. With `classes` > 0,
+/// each row shows one class.
+PreviewLayout preview_layout(const Shape& tile, int64_t classes, int64_t side) {
+  constexpr int64_t kPreviewSide = 2048;  // pixels; a hundred large images would take longer than many iterations
+  const auto wanted = [&](int64_t pixels) { return std::min(side, std::max<int64_t>(2, kPreviewSide / pixels)); };
+  const auto most_that_fit = [](int64_t pixels) -> int64_t {
+    return kMaxGridSide / (pixels + 2 * GridOptions().border);
+  };
+  const int64_t wanted_rows = classes > 0 ? std::min(classes, 2 * side) : wanted(tile.height);
+  return {.rows = std::min(wanted_rows, most_that_fit(tile.height)),
+          .columns = std::min(wanted(tile.width), most_that_fit(tile.width))};
+}
+
+/// Returns the first `kept` channels of `pixels` [..., channels].
+std::vector<uint8_t> keep_leading_channels(const std::vector<uint8_t>& pixels, int64_t channels, int64_t kept) {
+  std::vector<uint8_t> result;
+  for (int64_t i = 0; i < std::ssize(pixels); ++i)
+    if (i % channels < kept) result.push_back(pixels[i]);
+  return result;
+}
+
+}  // namespace
 
 Dataset generate_floats(Generator& generator, const std::vector<int32_t>& labels, uint64_t seed,
                         const std::string& name) {
@@ -97,8 +126,8 @@ std::vector<float> SampleWriter::sample_points(Generator& generator, int64_t cou
 SampleWriter::Grid SampleWriter::sample_grid(Generator& generator, int64_t side) const {
   const SamplingSpec& spec = generator.spec();
   const bool has_masks = !spec.annotations.mask_values.empty();
-  Shape shape = spec.sample;
-  if (has_masks) shape.channels = 3;
+  Shape shape = spec.sample;                                           // of one image in the grid
+  if (has_masks) shape.channels = 3;                                   // Masks are overlaid in color.
   const int64_t generated = shape.channels - spec.condition_channels;  // Images are shown without their conditions.
   // Float samples, and images whose channels are no colors, are drawn as plots.
   const bool draws_plots = data_.train.is_float() || (!has_masks && !spec.pixels.is_color_or_gray(generated));
@@ -107,18 +136,8 @@ SampleWriter::Grid SampleWriter::sample_grid(Generator& generator, int64_t side)
     const auto [channels, height, width] = plot_shape(shape.channels, shape.height, shape.width);
     shape = {height, width, channels};
   }
-  // Limit the rows and columns, so that the grid's sides stay within kMaxGridSide and about kPreviewSide pixels.
-  const auto limit_to_grid = [](int64_t count, int64_t pixels) {
-    return std::min(count, kMaxGridSide / (pixels + 2 * GridOptions().border));
-  };
-  constexpr int64_t kPreviewSide = 2048;  // pixels; a hundred large images would take longer than many iterations
-  const auto preview_count = [&](int64_t pixels) {
-    return std::min(side, std::max<int64_t>(2, kPreviewSide / pixels));
-  };
-  const int64_t columns = limit_to_grid(preview_count(shape.width), shape.width);
-  const int64_t rows = limit_to_grid(
-      spec.classes > 0 ? std::min<int64_t>(spec.classes, 2 * side) : preview_count(shape.height), shape.height);
-  if (rows * columns == 0) return {};
+  const auto [rows, columns] = preview_layout(shape, spec.classes, side);
+  if (rows * columns == 0) return {};  // Not even one image fits.
   std::vector<int32_t> labels;
   for (int64_t i = 0; i < rows * columns; ++i)
     labels.push_back(spec.classes > 0 ? static_cast<int32_t>(i / columns) : 0);
@@ -132,13 +151,8 @@ SampleWriter::Grid SampleWriter::sample_grid(Generator& generator, int64_t side)
   }
   if (draws_plots)
     return {images_of(plot_samples(generate_floats(generator, labels, seed), indices), indices), shape, columns};
-  Grid grid{{}, shape, columns};
-  // Copy the generated channels of each pixel, and leave out those of the condition.
-  for (int64_t i = 0; const uint8_t value : generator.images(labels, seed, RandomStream::kSampling, 0)) {
-    if (i % spec.sample.channels < shape.channels) grid.images.push_back(value);
-    ++i;
-  }
-  return grid;
+  const std::vector<uint8_t> with_conditions = generator.images(labels, seed, RandomStream::kSampling, 0);
+  return {keep_leading_channels(with_conditions, spec.sample.channels, shape.channels), shape, columns};
 }
 
 }  // namespace agon

@@ -107,8 +107,9 @@ struct Trainer::Impl {
     progress.begin_interval(training_time.seconds());
     saved = iteration() > 0;  // A resumed run already has this checkpoint.
     outputs->begin();
-    if (const RunSchedule& schedule = context.schedule();
-        iteration() == 0 && context.world().is_server() && schedule.longest_after(schedule.last()) == 0)
+    const RunSchedule& schedule = context.schedule();
+    const bool has_fixed_end = schedule.longest_after(schedule.last()) == 0;  // as a finished run has recorded it
+    if (iteration() == 0 && context.world().is_server() && has_fixed_end)
       log_info("repeating the {} iterations in run.rescheduled, without a deadline; remove that key to get one",
                schedule.last());
 
@@ -127,6 +128,7 @@ struct Trainer::Impl {
     if (const std::vector<int> ranks = processes().rejoined_ranks(); !ranks.empty())
       untimed([&] {
         membership.readmit(ranks);
+        // The ranks that are back have missed the request, the schedule, and this iteration's checkpoint and samples.
         request = static_cast<uint8_t>(processes().broadcast(request));
         keep_deadline();
         saved = sampled = false;
@@ -140,20 +142,36 @@ struct Trainer::Impl {
   void keep_deadline() {
     if (run.minutes == 0) return;
     synchronize();
+    if (context.world().is_server()) fit_schedule_to_deadline();
+    broadcast_schedule();
+    const int64_t last = context.schedule().last();
+    const bool is_cut_below_half = 2 * last < iterations_of(settings);
+    if (iteration() == last && is_cut_below_half)
+      log_warning("warning: the deadline has cut the run from {} to {} iterations, so the generator may be poor",
+                  iterations_of(settings), last);
+  }
+
+  /// Moves the end of the schedule according to the speed so far, and sets deadline_check. Rank 0 only.
+  void fit_schedule_to_deadline() {
     RunSchedule& schedule = context.schedule();
-    if (context.world().is_server()) {
-      const std::string before = schedule.text();
-      for (Stopwatch* watch : {&elapsed_time, &training_time}) watch->start();  // Brings seconds() up to date.
-      deadline_check = deadline.update(schedule, iteration(), elapsed_time.seconds(), training_time.seconds());
-      deadline_check = std::min(deadline_check, schedule.last());
-      if (iteration() == schedule.last() && schedule.longest_after(iteration()) > 0)
-        schedule.end_at(iteration(), iteration());
-      if (before.empty() && schedule.last() < iterations_of(settings))
-        log_info("the run would overrun its {:g} minutes; shortening it from {} to about {} iterations", run.minutes,
-                 iterations_of(settings), schedule.last());
-      if (schedule.text() != before)
-        for (const auto& observer : observers) observer->on_reschedule(rescheduled_settings());
-    }
+    const std::string changes_before = schedule.text();
+    for (Stopwatch* watch : {&elapsed_time, &training_time}) watch->start();  // Brings seconds() up to date.
+    deadline_check = deadline.update(schedule, iteration(), elapsed_time.seconds(), training_time.seconds());
+    deadline_check = std::min(deadline_check, schedule.last());
+    // Fix the end once it is reached, so that a resumed or repeated run is not lengthened.
+    if (iteration() == schedule.last() && schedule.longest_after(iteration()) > 0)
+      schedule.end_at(iteration(), iteration());
+    const bool is_first_cut = changes_before.empty() && schedule.last() < iterations_of(settings);
+    if (is_first_cut)
+      log_info("the run would overrun its {:g} minutes; shortening it from {} to about {} iterations", run.minutes,
+               iterations_of(settings), schedule.last());
+    if (schedule.text() != changes_before)
+      for (const auto& observer : observers) observer->on_reschedule(rescheduled_settings());
+  }
+
+  /// Gives all ranks the schedule and the deadline_check of rank 0. Collective.
+  void broadcast_schedule() {
+    RunSchedule& schedule = context.schedule();
     // The new schedule must not move this rank backward. After a failure, which resets deadline_check to 0, that is
     // allowed, because a change may have been lost.
     const int64_t reached = deadline_check > 0 ? schedule.position(iteration()) : 0;
@@ -161,9 +179,6 @@ struct Trainer::Impl {
     if (schedule.position(iteration()) < reached)
       throw InvalidState(fmt::format("the server has turned the schedule back in iteration {}", iteration()));
     deadline_check = std::max<int64_t>(1, processes().broadcast(deadline_check));
-    if (iteration() == schedule.last() && 2 * schedule.last() < iterations_of(settings))
-      log_warning("warning: the deadline has cut the run from {} to {} iterations, so the generator may be poor",
-                  iterations_of(settings), schedule.last());
   }
 
   Settings rescheduled_settings() const {
@@ -211,6 +226,7 @@ struct Trainer::Impl {
     if (!sampled) write_samples();
     progress.publish_saving();  // Observers will write the generator, which may be large.
     RunResult result = gather_result();
+    // Sites check the final generator on their own images. Rank 0 keeps the result in case all of them fail meanwhile.
     if (data.sites && context.world().is_server() && !unfinished()) unchecked = result;
     if (data.sites && context.world().is_distributed()) outputs->broadcast(result);
     if (!unfinished()) outputs->diagnose(result);
@@ -435,9 +451,11 @@ void Trainer::run_despite_failures(const std::function<void()>& action) {
     try {
       if (begins) impl_->begin();
       if (impl_->attempt(action)) return;
-      continue;
+      continue;  // attempt() has removed the failed workers, and the others go on from their current state.
     } catch (const ProcessFailure&) {
-      if (!impl_->transport().is_asynchronous() || !impl_->checkpointer.enabled()) throw;
+      // With an asynchronous transport, that state may be corrupt, so the run can only go on from a checkpoint.
+      const bool can_roll_back = impl_->transport().is_asynchronous() && impl_->checkpointer.enabled();
+      if (!can_roll_back) throw;
     }
     roll_back();
   }
