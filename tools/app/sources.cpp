@@ -121,6 +121,42 @@ bool have_same_entries(const fs::path& a, const fs::path& b) {
   return !in_a.empty() && in_a == in_b;
 }
 
+/// Returns true if the dataset `data` is the one that a run's section [data], `run`, names: at the same path, moved,
+/// copied, or as one of its sites. An empty `data` stands for the run's dataset.
+bool is_dataset_of_run(const std::string& data, json run) {
+  const auto path_of = [&](const char* key) {
+    return fs::path(run[key].is_string() ? run[key].get<std::string>() : "");
+  };
+  const fs::path run_path = path_of("path");
+  const fs::path sites = path_of("sites");
+  const fs::path path = absolute_data_path(data);
+  if (data.empty() || path == run_path) return true;
+  const bool has_moved = !path_exists(run_path) && path.filename() == run_path.filename();
+  const bool is_site_data = !sites.empty() && (path == sites || path.parent_path() == sites);
+  return has_moved || is_site_data || have_same_entries(run_path, path);
+}
+
+/// Returns the shape of a built-in dataset with its default options, without generating all of it. It has no labels.
+DataShape default_synthetic_shape(const std::string& name) {
+  DataShape shape = shape_of(synthesize(name, {.count = 1, .test_count = 1}));
+  shape.count = synthetic_set(name).default_count;
+  shape.labels.clear();
+  return shape;
+}
+
+/// Returns the shape of a split whose pixels need not have been decoded.
+DataShape shape_of_raw_split(const RawSplit& split) {
+  const RawSplit* const pairs = split.conditions.get();
+  return {.sample = {split.height, split.width, split.channels},
+          .classes = detail::classes_of(split.name, split.count, split.labels, split.class_names),
+          .count = split.count,
+          .value_bytes = split.is_float() ? 4 : 1,
+          .class_names = split.class_names,
+          .labels = split.labels,
+          .annotations = AnnotationInfo::of(split.annotations, split.labels),
+          .conditions = pairs ? std::optional(Shape{pairs->height, pairs->width, pairs->channels}) : std::nullopt};
+}
+
 /// Makes the paths of the tables in `settings` absolute.
 void locate_tables(Settings& settings) {
   if (const std::string root = settings.text("data.root"); !root.empty())
@@ -246,22 +282,14 @@ std::vector<std::string> read_like_run(const std::string& source, const std::str
     if (const std::string key = assignment.substr(0, assignment.find('=')); is_table_key(key))
       fail(ErrorCode::kUsage, "{} applies only where data enter; pass a table from agon data index, or a packed file",
            key);
+  // A run records how it read its data in config.toml, and a site in a file of its own.
   const std::string folder = run_folder_of(source);
-  const fs::path site = (fs::is_directory(source) ? Folder(source) : Folder::holding(source)) / kSiteReading;
-  if (folder.empty() && !path_exists(site)) return assignments;
-  const std::string config = folder.empty() ? site.string() : Folder(folder) / "config.toml";
+  const fs::path site_file = (fs::is_directory(source) ? Folder(source) : Folder::holding(source)) / kSiteReading;
+  if (folder.empty() && !path_exists(site_file)) return assignments;
+  const std::string config = folder.empty() ? site_file.string() : Folder(folder) / "config.toml";
   const json recorded = parse_toml(read_text(config), config);
-  json run = recorded.value("data", json::object());
-  const auto path_of = [&](const char* key) {
-    return fs::path(run[key].is_string() ? run[key].get<std::string>() : "");
-  };
-  const fs::path run_path = path_of("path");
-  const fs::path sites = path_of("sites");
-  const fs::path path = absolute_data_path(data);
-  const auto has_moved = [&] { return !path_exists(run_path) && path.filename() == run_path.filename(); };
-  const bool is_site_data = !sites.empty() && (path == sites || path.parent_path() == sites);
-  const bool is_run_data =
-      data.empty() || path == run_path || has_moved() || is_site_data || have_same_entries(run_path, path);
+  const json run = recorded.value("data", json::object());
+  const bool is_run_data = is_dataset_of_run(data, run);
   // Other datasets take over only the keys about pixels and the split, not those about files and labels.
   const std::set<std::string> for_any_data = {"size",       "resize", "channels", "window",
                                               "slice_axis", "depth",  "crops",    "hold_out"};
@@ -388,34 +416,21 @@ std::optional<DataShape> known_shape(const Settings& settings) {
 
 DataShape data_shape(const Settings& settings, const Frontend& frontend, int64_t* median_side) {
   // Loading the data is the fallback. Synthetic data, standard datasets and raw files have cheaper ways.
+  const auto shape_by_loading = [&] { return shape_of(open_data(settings, frontend)); };
   const bool has_sites = !(config_of(settings).data.sites + read_options(settings).site_column).empty();
-  if (has_sites) return shape_of(open_data(settings, frontend));
   const std::string name = config_of(settings).data.path;
-  if (is_in_memory(name, frontend)) return shape_of(open_data(settings, frontend));
+  if (has_sites || is_in_memory(name, frontend)) return shape_by_loading();
   const ReadOptions options = data_options(settings);
   if (is_synthetic(name)) {
-    if (options.size > 0 || options.channels > 0 || !options.classes.empty())
-      return shape_of(open_data(settings, frontend));
-    if (config_of(settings).data.partition.kind != "iid")
-      return shape_of(open_data(settings, frontend));                             // Needs the labels.
-    DataShape shape = shape_of(synthesize(name, {.count = 1, .test_count = 1}));  // One sample gives the shape.
-    shape.count = synthetic_set(name).default_count;
-    shape.labels.clear();
-    return shape;
+    const bool is_converted = options.size > 0 || options.channels > 0 || !options.classes.empty();
+    const bool needs_labels = config_of(settings).data.partition.kind != "iid";
+    return is_converted || needs_labels ? shape_by_loading() : default_synthetic_shape(name);
   }
   if (const std::optional<DataShape> known = known_shape(settings); known && find_data(name).empty()) return *known;
   const std::optional<RawSplit> split = training_split(require_data_path(name), options);
-  if (!split) return shape_of(open_data(settings, frontend));
+  if (!split) return shape_by_loading();
   if (median_side) *median_side = split->median_side;
-  const RawSplit* const pairs = split->conditions.get();
-  return {.sample = {split->height, split->width, split->channels},
-          .classes = detail::classes_of(split->name, split->count, split->labels, split->class_names),
-          .count = split->count,
-          .value_bytes = split->is_float() ? 4 : 1,
-          .class_names = split->class_names,
-          .labels = split->labels,
-          .annotations = AnnotationInfo::of(split->annotations, split->labels),
-          .conditions = pairs ? std::optional(Shape{pairs->height, pairs->width, pairs->channels}) : std::nullopt};
+  return shape_of_raw_split(*split);
 }
 
 namespace {
@@ -470,6 +485,33 @@ Generator mean_generator(Trainer& trainer) {
   return generator;
 }
 
+/// Extracts the generator, or with `mean` the average of all, from the checkpoint `file`, which the user calls `path`.
+/// The layout of a checkpoint depends on the algorithm, so this rebuilds the run's trainer, which needs the run's data.
+Generator generator_of_checkpoint(const Device& device, const std::string& file, const std::string& path, bool mean,
+                                  const Frontend& frontend) {
+  const fs::path run = fs::absolute(file).parent_path().parent_path();
+  if (!Folder(run).has("config.toml"))
+    fail(ErrorCode::kData, "{} is a checkpoint outside a run folder; expected config.toml in {}", path, run.string());
+  if (is_run_of_program(run.string()))
+    fail(ErrorCode::kUsage,
+         "expected a model file or a run folder, but {} is a checkpoint of a program, which only that can resume; pass "
+         "{}, which has the models of the run's end or last stop",
+         path, run.string());
+  Settings settings = settings_of_run(run.string(), {"run.device=" + device.name()}, frontend);
+  try {
+    const DataSource data = open_data(settings, frontend);
+    Trainer trainer(settings, data);
+    trainer.resume_from(file);
+    return mean ? mean_generator(trainer) : trainer.generator();
+  } catch (const Error& error) {
+    const std::string latest = Folder(run) / "generator.safetensors";
+    const bool lacks_data = error.code() == ErrorCode::kData || !settings.missing_right().empty();
+    if (mean || !lacks_data || !fs::exists(latest)) throw;
+    fail(ErrorCode::kData, "{}; use the run's latest generator {} instead, which needs neither data nor sites",
+         error.what(), latest);
+  }
+}
+
 }  // namespace
 
 std::string unfinished_text(const SamplingSpec& spec) {
@@ -494,43 +536,19 @@ Generator open_generator(std::shared_ptr<Device> device, const std::string& path
       frontend.print("agon: warning: {}\n", text);
     return generator;
   };
-  if (!SafetensorsFile::open(file).is_checkpoint()) {
-    if (mean)
-      fail(ErrorCode::kUsage,
-           "--mean needs all workers' generators, which {} does not contain; pass a checkpoint, "
-           "RUN/checkpoints/iteration-N.safetensors",
-           file);
-    if (file != path && file.ends_with(kBestGeneratorFile))
-      frontend.print("agon: the run collapsed or diverged; using its best generator, {}\n", file);
-    else if (file != path)
-      warn_of_other_generators(summary, frontend);
-    return for_sampling(Generator::open(std::move(device), file, with_teacher));
-  }
-
-  // The layout of a checkpoint depends on the algorithm, so rebuild the run's trainer to extract the generator.
-  const fs::path checkpoint = fs::absolute(file);
-  const fs::path run = checkpoint.parent_path().parent_path();
-  if (!Folder(run).has("config.toml"))
-    fail(ErrorCode::kData, "{} is a checkpoint outside a run folder; expected config.toml in {}", path, run.string());
-  if (is_run_of_program(run.string()))
+  if (SafetensorsFile::open(file).is_checkpoint())
+    return for_sampling(generator_of_checkpoint(*device, file, path, mean, frontend));
+  if (mean)
     fail(ErrorCode::kUsage,
-         "expected a model file or a run folder, but {} is a checkpoint of a program, which only that can resume; pass "
-         "{}, "
-         "which has the models of the run's end or last stop",
-         path, run.string());
-  Settings settings = settings_of_run(run.string(), {"run.device=" + device->name()}, frontend);
-  try {
-    const DataSource data = open_data(settings, frontend);
-    Trainer trainer(settings, data);
-    trainer.resume_from(file);
-    return for_sampling(mean ? mean_generator(trainer) : trainer.generator());
-  } catch (const Error& error) {
-    const std::string latest = Folder(run) / "generator.safetensors";
-    const bool lacks_data = error.code() == ErrorCode::kData || !settings.missing_right().empty();
-    if (mean || !lacks_data || !fs::exists(latest)) throw;
-    fail(ErrorCode::kData, "{}; use the run's latest generator {} instead, which needs neither data nor sites",
-         error.what(), latest);
-  }
+         "--mean needs all workers' generators, which {} does not contain; pass a checkpoint, "
+         "RUN/checkpoints/iteration-N.safetensors",
+         file);
+  const bool was_chosen_from_folder = file != path;
+  if (was_chosen_from_folder && file.ends_with(kBestGeneratorFile))
+    frontend.print("agon: the run collapsed or diverged; using its best generator, {}\n", file);
+  else if (was_chosen_from_folder)
+    warn_of_other_generators(summary, frontend);
+  return for_sampling(Generator::open(std::move(device), file, with_teacher));
 }
 
 }  // namespace agon::app

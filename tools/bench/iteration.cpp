@@ -135,31 +135,43 @@ nlohmann::json print_op_timings(const std::vector<OpTiming>& parts, size_t print
   return list;
 }
 
+/// Holds the mean time of one iteration.
+struct IterationSeconds {
+  double wall;      ///< until the device has finished
+  double queueing;  ///< the host's time to enqueue it
+};
+
+IterationSeconds time_iterations(TrainContext& context, Algorithm& algorithm, int64_t count) {
+  const auto start = Clock::now();
+  for (int64_t i = 0; i < count; ++i) {
+    context.world().next_iteration();
+    algorithm.run_iteration();
+    context.device()->flush();
+  }
+  const auto queued = Clock::now();
+  context.device()->synchronize();
+  const auto per_iteration = [&](Clock::time_point end) {
+    return std::chrono::duration<double>(end - start).count() / static_cast<double>(count);
+  };
+  return {.wall = per_iteration(Clock::now()), .queueing = per_iteration(queued)};
+}
+
+/// Estimates how many iterations take three seconds, by timing a few.
+int64_t default_iteration_count(TrainContext& context, Algorithm& algorithm) {
+  constexpr double kSeconds = 3;
+  const double seconds_each = time_iterations(context, algorithm, /*count=*/3).wall;
+  return std::clamp<int64_t>(static_cast<int64_t>(kSeconds / seconds_each), 5, 100000);
+}
+
 /// Warms up and then times `iterations` training iterations on random data; 0 runs for about three seconds.
-IterationTiming iterate(Settings settings, int iterations) {
+IterationTiming measure_training(Settings settings, int iterations) {
   const int64_t resident = memory_of_process("VmRSS");
   const DataShape shape = capped_data_shape(settings);
   TrainContext context(settings, random_dataset(shape));
   const std::unique_ptr<Algorithm> algorithm = make_algorithm(context);
-  // Returns the wall-clock seconds per iteration, and the host's seconds to enqueue one.
-  const auto timed = [&](int64_t count) {
-    const auto start = Clock::now();
-    for (int64_t i = 0; i < count; ++i) {
-      context.world().next_iteration();
-      algorithm->run_iteration();
-      context.device()->flush();
-    }
-    const auto queued = Clock::now();
-    context.device()->synchronize();
-    const auto per_iteration = [&](Clock::time_point end) {
-      return std::chrono::duration<double>(end - start).count() / static_cast<double>(count);
-    };
-    return std::pair{per_iteration(Clock::now()), per_iteration(queued)};
-  };
-  timed(context.device()->properties().is_gpu() ? 8 : 5);  // Warmup: plans, workspaces, and graphs with lazy penalties.
-  constexpr double kSeconds = 3;
-  const int64_t count =
-      iterations ? iterations : std::clamp<int64_t>(static_cast<int64_t>(kSeconds / timed(3).first), 5, 100000);
+  const int warmup = context.device()->properties().is_gpu() ? 8 : 5;  // for plans, workspaces and graphs
+  time_iterations(context, *algorithm, warmup);
+  const int64_t count = iterations ? iterations : default_iteration_count(context, *algorithm);
   const double waited = seconds_waiting();
   double seconds = 0;
   double queueing = 0;
@@ -168,7 +180,7 @@ IterationTiming iterate(Settings settings, int iterations) {
   const int64_t parts = std::min<int64_t>(count, 10);
   for (int64_t i = 0; i < parts; ++i) {
     const int64_t length = (count + i) / parts;
-    const auto [wall, host] = timed(length);
+    const auto [wall, host] = time_iterations(context, *algorithm, length);
     repetitions.push_back(wall);
     seconds += wall * double(length) / double(count);
     queueing += host * double(length) / double(count);
@@ -176,6 +188,7 @@ IterationTiming iterate(Settings settings, int iterations) {
   const double waiting = std::max(0., seconds_waiting() - waited) / (seconds * double(count));
   const GanConfig& gan = context.gan();
   const auto device_bytes = static_cast<int64_t>(context.device()->memory_bytes());
+  // A device that does not count its memory is charged with the growth of the process.
   const int64_t memory = device_bytes ? device_bytes : memory_of_process("VmHWM") - resident;
   settings.set("run.evaluate_every=0");
   const nlohmann::json planned = plan_memory(settings, shape, context.device()->properties());
@@ -193,6 +206,54 @@ IterationTiming iterate(Settings settings, int iterations) {
           .waiting = waiting};
 }
 
+/// Prints the time per iteration of the settings called `name` beside the roofline, and the memory beside the plan.
+void print_iteration_timing(const std::string& name, const IterationTiming& measured, const Roofline& roofline) {
+  const double min_seconds = roofline.seconds_launched(measured.min);
+  const double flops_per_second = roofline.flops_per_second[static_cast<int>(measured.min.precision)];
+  constexpr double kMebibyte = 1 << 20;
+  fmt::print(
+      "{} on {}: {:.1f} us/iteration, {:.0f} it/s ({} workers, batch size {}, {} iterations; host time {:.1f} us)\n",
+      name, measured.device, measured.seconds * 1e6, 1 / measured.seconds, measured.workers, measured.batch,
+      measured.count, measured.seconds_queueing * 1e6);
+  fmt::print(
+      "{:.1f}x the roofline of {:.1f} us = max({:.1f} MB at {:.1f} GB/s + {:.1f} us launch, {:.2f} GFLOP at {:.0f} "
+      "GFLOP/s); memory {:.1f} MiB, planned {:.1f} MiB\n",
+      measured.seconds / min_seconds, min_seconds * 1e6, measured.min.bytes * 1e-6, roofline.bytes_per_second * 1e-9,
+      roofline.launch_seconds * 1e6, measured.min.flops * 1e-9, flops_per_second * 1e-9,
+      static_cast<double>(measured.memory) / kMebibyte, static_cast<double>(measured.memory_planned) / kMebibyte);
+}
+
+/// Returns the output of --json. Its list "benchmarks" is in the format of Google Benchmark, which --compare reads.
+nlohmann::json iteration_timing_json(const std::string& name, const IterationTiming& measured, const Roofline& roofline,
+                                     const nlohmann::json& parts) {
+  const double min_seconds = roofline.seconds_launched(measured.min);
+  const double flops_per_second = roofline.flops_per_second[static_cast<int>(measured.min.precision)];
+  const std::string row_name =
+      fmt::format("iteration/{}/N{} b{}/{}", name, measured.workers, measured.batch, measured.device);
+  nlohmann::json rows;
+  for (const double seconds : measured.repetitions)
+    rows.push_back({{"run_name", row_name}, {"real_time", seconds * 1e6}, {"waiting%", 100 * measured.waiting}});
+  return nlohmann::json({{"preset", name},
+                         {"device", measured.device},
+                         {"parts", parts},
+                         {"benchmarks", rows},
+                         {"microseconds", measured.seconds * 1e6},
+                         {"microseconds_queueing", measured.seconds_queueing * 1e6},
+                         {"iterations_per_second", 1 / measured.seconds},
+                         {"workers", measured.workers},
+                         {"batch", measured.batch},
+                         {"iterations", measured.count},
+                         {"roofline",
+                          {{"microseconds", min_seconds * 1e6},
+                           {"times", measured.seconds / min_seconds},
+                           {"bytes", measured.min.bytes},
+                           {"flops", measured.min.flops},
+                           {"bytes_per_second", roofline.bytes_per_second},
+                           {"flops_per_second", flops_per_second},
+                           {"microseconds_launch", roofline.launch_seconds * 1e6}}},
+                         {"memory", {{"bytes", measured.memory}, {"planned", measured.memory_planned}}}});
+}
+
 }  // namespace
 
 // NOLINTNEXTLINE(performance-unnecessary-value-param): the copy gets the number of threads
@@ -203,55 +264,18 @@ void run_iterations(const IterationOptions& run, RowOptions options) {
   overrides.push_back("run.threads=" + std::to_string(run.threads));
   Settings settings = app::settings_of_source(source, overrides);
   if (needs_auto_config(settings)) settings = auto_config(settings, app::data_shape(settings));
-  const IterationTiming measured = iterate(settings, run.iterations);
+  const IterationTiming measured = measure_training(settings, run.iterations);
   // Measure the roofline afterward on a new device, so that its buffers do not count toward the run's memory.
   const Roofline roofline = measure_roofline(*open_device(run.device, run.threads));
-  const double min = roofline.seconds_launched(measured.min);
-  const double flops_per_second = roofline.flops_per_second[static_cast<int>(measured.min.precision)];
-  constexpr double kMebibyte = 1 << 20;
-  fmt::print(
-      "{} on {}: {:.1f} us/iteration, {:.0f} it/s ({} workers, batch size {}, {} iterations; host time {:.1f} us)\n",
-      source.name, measured.device, measured.seconds * 1e6, 1 / measured.seconds, measured.workers, measured.batch,
-      measured.count, measured.seconds_queueing * 1e6);
-  fmt::print(
-      "{:.1f}x the roofline of {:.1f} us = max({:.1f} MB at {:.1f} GB/s + {:.1f} us launch, {:.2f} GFLOP at {:.0f} "
-      "GFLOP/s); memory {:.1f} MiB, planned {:.1f} MiB\n",
-      measured.seconds / min, min * 1e6, measured.min.bytes * 1e-6, roofline.bytes_per_second * 1e-9,
-      roofline.launch_seconds * 1e6, measured.min.flops * 1e-9, flops_per_second * 1e-9,
-      static_cast<double>(measured.memory) / kMebibyte, static_cast<double>(measured.memory_planned) / kMebibyte);
+  print_iteration_timing(source.name, measured, roofline);
   nlohmann::json parts;
-  nlohmann::json rows;
-  const std::string name =
-      fmt::format("iteration/{}/N{} b{}/{}", source.name, measured.workers, measured.batch, measured.device);
-  for (const double seconds : measured.repetitions)
-    rows.push_back({{"run_name", name}, {"real_time", seconds * 1e6}, {"waiting%", 100 * measured.waiting}});
   if (run.parts || run.layers) {
     options.threads = run.threads > 0 ? run.threads : available_cores();
     const Bench bench{open_device(run.device, options.threads), roofline, &options};
-    parts = print_op_timings(time_operations(bench, few_iterations(settings), run.layers), run.layers ? SIZE_MAX : 12);
+    const size_t printed = run.layers ? SIZE_MAX : 12;  // all layers, or the slowest operations
+    parts = print_op_timings(time_operations(bench, few_iterations(settings), /*by_layer=*/run.layers), printed);
   }
-  if (run.json)
-    fmt::print(
-        "{}\n",
-        json_text(nlohmann::json({{"preset", source.name},
-                                  {"device", measured.device},
-                                  {"parts", parts},
-                                  {"benchmarks", rows},
-                                  {"microseconds", measured.seconds * 1e6},
-                                  {"microseconds_queueing", measured.seconds_queueing * 1e6},
-                                  {"iterations_per_second", 1 / measured.seconds},
-                                  {"workers", measured.workers},
-                                  {"batch", measured.batch},
-                                  {"iterations", measured.count},
-                                  {"roofline",
-                                   {{"microseconds", min * 1e6},
-                                    {"times", measured.seconds / min},
-                                    {"bytes", measured.min.bytes},
-                                    {"flops", measured.min.flops},
-                                    {"bytes_per_second", roofline.bytes_per_second},
-                                    {"flops_per_second", flops_per_second},
-                                    {"microseconds_launch", roofline.launch_seconds * 1e6}}},
-                                  {"memory", {{"bytes", measured.memory}, {"planned", measured.memory_planned}}}})));
+  if (run.json) fmt::print("{}\n", json_text(iteration_timing_json(source.name, measured, roofline, parts)));
 }
 
 }  // namespace agon::bench

@@ -171,6 +171,24 @@ void add_requested_rows(const Bench& bench, const std::vector<int64_t>& replicas
   }
 }
 
+/// Adds the rows that run without a command: all operations, and the layers of the presets.
+void add_default_rows(const Bench& bench, const std::vector<int64_t>& replicas,
+                      const std::vector<std::string>& precisions) {
+  add_elementwise_rows(bench);
+  add_layer_rows(bench);
+  add_data_rows(bench);
+  add_matrix_rows(bench, replicas, precisions);  // Last, because there are many.
+}
+
+/// Returns the names of the devices that the value `choice` of --device selects.
+std::vector<std::string> selected_device_names(const std::string& choice) {
+  if (choice != "all") return {choice};
+  std::vector<std::string> names;
+  for (const DeviceInfo& device : list_devices())
+    if (device.usable) names.push_back(device.name);
+  return names;
+}
+
 /// Parses the command line, runs the selected command or else all microbenchmarks, and returns the exit code.
 int run(int argc, char** argv, RowOptions& options) {
   CLI::App app{
@@ -181,10 +199,10 @@ int run(int argc, char** argv, RowOptions& options) {
   app.fallthrough()->allow_extras()->require_subcommand(0, 1);
   app.footer("The options of agon-bench --help, such as --replicas and --precision, may also follow a command.");
   std::string device_name = "all";
-  std::vector<std::string> files;
+  std::vector<std::string> compared_files;
   std::vector<std::string> precisions{"fp32"};
   std::vector<int64_t> replicas{1};
-  std::vector<int64_t> counts;
+  std::vector<int64_t> adam_counts;
   app.add_option("--device", device_name, "Device: all (default), auto, cpu, cuda or cuda:K");
   app.add_option("--threads", options.threads, "Number of CPU threads (default: all cores)")
       ->check(CLI::Range(0, 4096));
@@ -197,18 +215,18 @@ int run(int argc, char** argv, RowOptions& options) {
   app.add_option("--benchmark_min_time", options.seconds, "Seconds per repetition (default: 0.02)");
   app.add_flag("--cold", options.cold, "Evict the caches before each call of a kernel");
   app.add_flag("!--no-check", options.check, "Do not check the outputs");
-  app.add_option("--compare", files,
+  app.add_option("--compare", compared_files,
                  "Compare OLD.json with NEW.json; exit with 1 if a row is slower, broken or missing")
       ->expected(2);
   std::vector<LayerShape> shapes;
   for (const char* kind : {"conv2d", "conv_transpose2d", "linear"}) add_layer_command(app, kind, shapes);
   app.add_subcommand("adam", "Check and time an Adam step")
-      ->add_option("--count", counts, "Numbers of weights per replica")
+      ->add_option("--count", adam_counts, "Numbers of weights per replica")
       ->required()
       ->delimiter(',')
       ->check(CLI::Range(int64_t{1}, int64_t{1} << 50));
   IterationOptions iteration;
-  const CLI::App* command = add_iteration_command(app, iteration);
+  const CLI::App* iteration_command = add_iteration_command(app, iteration);
   std::vector<int> ranks;
   std::vector<size_t> sizes;
   const CLI::App* collectives = add_collectives_command(app, ranks, sizes);
@@ -222,32 +240,32 @@ int run(int argc, char** argv, RowOptions& options) {
   if (collectives->parsed()) options.processes = open_communicator();
   const std::vector<std::string> flags = app.remaining(true);
   initialize(argv[0], flags, *options.processes);
-  if (!files.empty()) return compare(files[0], files[1]) > 0 ? 1 : 0;
-  if (command->parsed()) {
+  if (!compared_files.empty()) {
+    const int regressions = compare(/*before=*/compared_files[0], /*after=*/compared_files[1]);
+    return regressions > 0 ? 1 : 0;
+  }
+  if (iteration_command->parsed()) {
     run_iterations(iteration, options);
     return 0;
   }
-  if (!counts.empty() && precisions != std::vector<std::string>{"fp32"})
+  if (!adam_counts.empty() && precisions != std::vector<std::string>{"fp32"})
     fail(ErrorCode::kUsage, "adam always computes in fp32; leave out --precision");
   if (options.threads == 0) options.threads = available_cores();
   struct AtEnd {  // Releases the rows' devices before main() returns and CUDA shuts down.
     ~AtEnd() { benchmark::ClearRegisteredBenchmarks(); }
   } at_end;
-  const DeviceInfo named{device_name, "", true};
-  if (collectives->parsed())
+  if (collectives->parsed()) {
     add_collective_rows(options, device_name == "all" ? "auto" : device_name, ranks, sizes);
-  else
-    for (const DeviceInfo& device : device_name == "all" ? list_devices() : std::vector<DeviceInfo>(1, named)) {
-      if (!device.usable) continue;
-      const Bench bench = open_bench(device.name, options);
-      add_requested_rows(bench, replicas, counts, shapes, precisions);
-      if (!app.get_subcommands().empty()) continue;
-      add_elementwise_rows(bench);
-      add_layer_rows(bench);
-      add_data_rows(bench);
-      add_matrix_rows(bench, replicas, precisions);  // Last, because there are many.
+  } else {
+    const bool has_command = !app.get_subcommands().empty();
+    for (const std::string& name : selected_device_names(device_name)) {
+      const Bench bench = open_bench(name, options);
+      add_requested_rows(bench, replicas, adam_counts, shapes, precisions);
+      if (!has_command) add_default_rows(bench, replicas, precisions);
     }
-  run_rows(options, std::ranges::none_of(flags, [](auto& flag) { return flag.starts_with("--benchmark_format"); }));
+  }
+  const bool as_table = std::ranges::none_of(flags, [](auto& flag) { return flag.starts_with("--benchmark_format"); });
+  run_rows(options, as_table);
   options.processes->final_barrier();
   return 0;
 }

@@ -29,47 +29,41 @@ ops::Convolution with_operands(ops::Convolution op, Arena& arena) {
 
 /// Returns the GEMM of a linear layer's pass, which `op` describes as a convolution of 1 x 1 images.
 ops::Gemm as_gemm(const ops::Convolution& op) {
-  const int64_t R = op.replicas;
   const int64_t B = op.batch;
   const int64_t in = op.in_channels;
   const int64_t out = op.out_channels;
-  const ops::Gemm passes[] = {ops::Gemm{.replicas = R,
-                                        .m = B,
-                                        .n = out,
-                                        .k = in,
-                                        .transpose_a = false,
-                                        .transpose_b = false,
-                                        .a = op.x,
-                                        .b = op.w,
-                                        .c = op.y,
-                                        .accumulate = false,
-                                        .precision = op.precision,
-                                        .intra_op = op.intra_op},
-                              ops::Gemm{.replicas = R,
-                                        .m = B,
-                                        .n = in,
-                                        .k = out,
-                                        .transpose_a = false,
-                                        .transpose_b = true,
-                                        .a = op.y,
-                                        .b = op.w,
-                                        .c = op.x,
-                                        .accumulate = false,
-                                        .precision = op.precision,
-                                        .intra_op = op.intra_op},
-                              ops::Gemm{.replicas = R,
-                                        .m = in,
-                                        .n = out,
-                                        .k = B,
-                                        .transpose_a = true,
-                                        .transpose_b = false,
-                                        .a = op.x,
-                                        .b = op.y,
-                                        .c = op.w,
-                                        .accumulate = false,
-                                        .precision = op.precision,
-                                        .intra_op = op.intra_op}};
-  return passes[static_cast<int>(op.direction)];
+  if (op.direction == Direction::kForward)  // y = x W
+    return ops::Gemm{.replicas = op.replicas,
+                     .m = B,
+                     .n = out,
+                     .k = in,
+                     .a = op.x,
+                     .b = op.w,
+                     .c = op.y,
+                     .precision = op.precision,
+                     .intra_op = op.intra_op};
+  if (op.direction == Direction::kInputGrad)  // dx = dy W^T
+    return ops::Gemm{.replicas = op.replicas,
+                     .m = B,
+                     .n = in,
+                     .k = out,
+                     .transpose_b = true,
+                     .a = op.y,
+                     .b = op.w,
+                     .c = op.x,
+                     .precision = op.precision,
+                     .intra_op = op.intra_op};
+  // dW = x^T dy
+  return ops::Gemm{.replicas = op.replicas,
+                   .m = in,
+                   .n = out,
+                   .k = B,
+                   .transpose_a = true,
+                   .a = op.x,
+                   .b = op.y,
+                   .c = op.w,
+                   .precision = op.precision,
+                   .intra_op = op.intra_op};
 }
 
 /// Sums `values` [outer, signs, inner] over the middle axis, weighted by `signs`.
@@ -155,11 +149,12 @@ void check_definition(Device& device, const ops::Convolution& op) {
 
 /// Returns a timer for oneDNN. Its first call tries all of oneDNN's variants, and later calls time only the fastest.
 LibraryTimer dnnl_timer(const Bench& bench, const ops::Convolution& shape) {
-  return [=, best = std::make_shared<int>(-1)](const std::optional<Arena>& reference, Counters& counters) {
-    double fastest = 0;
-    const int known = *best;  // -1 in the first call
+  const auto best = std::make_shared<std::optional<int>>();  // the fastest variant; it outlasts a call
+  return [=](const std::optional<Arena>& reference, Counters& counters) {
+    double fastest = 0;  // stays 0 if oneDNN has no kernel
+    const std::optional<int> only_variant = *best;
     for (int variant = 0; variant < cpu::Baseline::kVariants; ++variant) {
-      if (known >= 0 && variant != known) continue;
+      if (only_variant && variant != *only_variant) continue;
       Arena arena(bench.device);
       const cpu::Baseline baseline = cpu::dnnl_baseline(with_operands(shape, arena), bench.options->threads, variant);
       if (!baseline.run) continue;
@@ -193,6 +188,82 @@ LibraryTimer cuda_timer(const Bench& bench, bool linear, Precision precision, co
     const double seconds = bench.time(arena.device(), kernel.run);
     counters[library + " us"] = 1e6 * seconds;
     return seconds;
+  };
+}
+
+/// Returns the height and width of a layer's output, as in PyTorch's Conv2d and ConvTranspose2d.
+Size2d layer_output_size(const LayerShape& s) {
+  const auto side = [&](int64_t size, int64_t kernel, int64_t pad) {
+    return s.kind == "conv_transpose2d" ? (size - 1) * s.stride + kernel - 2 * pad + s.output_pad
+                                        : (size + 2 * pad - kernel + s.stride) / s.stride;
+  };
+  return Size2d(side(s.size.height, s.kernel.height, s.pad.height), side(s.size.width, s.kernel.width, s.pad.width));
+}
+
+/// Returns how the names of a layer's rows begin, such as "linear/mlp D1/20x784 to 512".
+std::string layer_row_name(const NamedLayer& layer) {
+  const LayerShape& s = layer.shape;
+  const std::string prefix = s.kind + "/" + (layer.name.empty() ? "" : layer.name + "/");
+  if (s.kind == "linear") return prefix + fmt::format("{}x{} to {}", s.batch, s.in, s.out);
+  const Size2d output = layer_output_size(s);
+  return prefix + fmt::format("{}x{}x{}x{} to {}x{}x{} k{}x{} s{} p{}x{} g{}", s.batch, s.size.height, s.size.width,
+                              s.in, output.height, output.width, s.out, s.kernel.height, s.kernel.width, s.stride,
+                              s.pad.height, s.pad.width, s.groups);
+}
+
+/// Throws Error(kUsage), which names the flags to change, if the layer called `name` has an invalid shape.
+void check_layer_shape(const LayerShape& s, const std::string& name) {
+  const auto expect = [&](bool valid, const char* what, const char* flags) {
+    if (!valid) fail(ErrorCode::kUsage, "expected {}, found {}; change {}", what, name, flags);
+  };
+  const Size2d output = layer_output_size(s);
+  expect(output.height > 0 && output.width > 0, "an output of at least one pixel", "--size, --kernel or --pad");
+  expect(s.pad.height < s.kernel.height && s.pad.width < s.kernel.width, "padding smaller than the kernel", "--pad");
+  expect(s.in % s.groups == 0 && s.out % s.groups == 0, "groups that divide the channels", "--groups");
+  expect(s.output_pad < s.stride, "output padding smaller than the stride", "--output-pad");
+}
+
+/// Describes R replicas of a layer as a convolution, without a direction and operands. A transposed convolution is the
+/// input gradient of the convolution from its output to its input.
+ops::Convolution layer_as_convolution(const LayerShape& s, int64_t R, const std::string& precision) {
+  const bool transposed = s.kind == "conv_transpose2d";
+  const Size2d x_size = transposed ? layer_output_size(s) : s.size;
+  const Size2d y_size = transposed ? s.size : layer_output_size(s);
+  ops::Convolution shape{.direction = {},
+                         .replicas = R,
+                         .batch = s.batch,
+                         .height = x_size.height,
+                         .width = x_size.width,
+                         .in_channels = transposed ? s.out : s.in,
+                         .out_height = y_size.height,
+                         .out_width = y_size.width,
+                         .out_channels = transposed ? s.in : s.out,
+                         .kernel = s.kernel,
+                         .stride = s.stride,
+                         .pad = s.pad};
+  shape.precision = Precision::kFp32;
+  if (precision == "tf32") shape.precision = Precision::kTf32;
+  if (precision == "bf16") shape.precision = Precision::kBf16;
+  shape.intra_op = R == 1;
+  shape.groups = s.groups;
+  return shape;
+}
+
+/// Returns the factory of the row for one pass of a layer. A `linear` layer runs as a GEMM.
+RowFactory layer_pass_factory(const ops::Convolution& shape, bool linear) {
+  return [shape, linear](Arena& arena) {
+    const ops::Convolution op = with_operands(shape, arena);
+    const auto run = [=, &arena, gemm = as_gemm(op)] {
+      if (linear)
+        arena.device().run(gemm);
+      else
+        arena.device().run(op);
+    };
+    const auto run_and_check = [=, &arena] {
+      run();
+      check_definition(arena.device(), op);
+    };
+    return Kernel{run, run_and_check};
   };
 }
 
@@ -247,73 +318,25 @@ ProductTiming time_product(const Bench& bench, const Product& product) {
 }
 
 void add_layer(const Bench& bench, const NamedLayer& layer, int64_t R, const std::string& precision) {
-  const LayerShape& s = layer.shape;
-  const bool linear = s.kind == "linear";
-  const bool transposed = s.kind == "conv_transpose2d";
-  const auto side = [&](int64_t size, int64_t kernel, int64_t pad) {
-    return transposed ? (size - 1) * s.stride + kernel - 2 * pad + s.output_pad
-                      : (size + 2 * pad - kernel + s.stride) / s.stride;
-  };
-  const Size2d result(side(s.size.height, s.kernel.height, s.pad.height),
-                      side(s.size.width, s.kernel.width, s.pad.width));
-  const std::string name =
-      s.kind + "/" + (layer.name.empty() ? "" : layer.name + "/") +
-      (linear ? fmt::format("{}x{} to {}", s.batch, s.in, s.out)
-              : fmt::format("{}x{}x{}x{} to {}x{}x{} k{}x{} s{} p{}x{} g{}", s.batch, s.size.height, s.size.width, s.in,
-                            result.height, result.width, s.out, s.kernel.height, s.kernel.width, s.stride, s.pad.height,
-                            s.pad.width, s.groups));
-  const auto expect = [&](bool valid, const char* what, const char* flags) {
-    if (!valid) fail(ErrorCode::kUsage, "expected {}, found {}; change {}", what, name, flags);
-  };
-  expect(result.height > 0 && result.width > 0, "an output of at least one pixel", "--size, --kernel or --pad");
-  expect(s.pad.height < s.kernel.height && s.pad.width < s.kernel.width, "padding smaller than the kernel", "--pad");
-  expect(s.in % s.groups == 0 && s.out % s.groups == 0, "groups that divide the channels", "--groups");
-  expect(s.output_pad < s.stride, "output padding smaller than the stride", "--output-pad");
-
-  // A transposed convolution is the input gradient of the convolution from its output to its input.
-  const Size2d image = transposed ? result : s.size;
-  const Size2d map = transposed ? s.size : result;
-  ops::Convolution shape{.direction = {},
-                         .replicas = R,
-                         .batch = s.batch,
-                         .height = image.height,
-                         .width = image.width,
-                         .in_channels = transposed ? s.out : s.in,
-                         .out_height = map.height,
-                         .out_width = map.width,
-                         .out_channels = transposed ? s.in : s.out,
-                         .kernel = s.kernel,
-                         .stride = s.stride,
-                         .pad = s.pad};
-  shape.precision = Precision::kFp32;
-  if (precision == "tf32") shape.precision = Precision::kTf32;
-  if (precision == "bf16") shape.precision = Precision::kBf16;
-  shape.intra_op = R == 1;
-  shape.groups = s.groups;
+  const bool linear = layer.shape.kind == "linear";
+  const bool transposed = layer.shape.kind == "conv_transpose2d";
+  const std::string name = layer_row_name(layer);
+  check_layer_shape(layer.shape, name);
+  ops::Convolution shape = layer_as_convolution(layer.shape, R, precision);
   const auto [x, w, y] = operand_sizes(shape);
   const Work work{2. * R * w * y / shape.out_channels, 4. * R * (x + w + y), shape.precision};
-  if (layer.name.empty() || R > 1)
-    require_memory(*bench.device, with_replicas(name, R), 3 * work.bytes, 3 * work.bytes);
-  const char* const passes[] = {"forward", "input grad", "weight grad"};
-  for (const int pass : {0, 1, 2}) {
-    // For a transposed convolution, the forward pass (0) and the input gradient (1) swap their directions.
-    shape.direction = static_cast<Direction>(transposed && pass < 2 ? 1 - pass : pass);
-    const auto make = [=](Arena& arena) {
-      const ops::Convolution op = with_operands(shape, arena);
-      const auto run = [=, &arena, gemm = as_gemm(op)] {
-        if (linear)
-          arena.device().run(gemm);
-        else
-          arena.device().run(op);
-      };
-      return Kernel{run, [=, &arena] {
-                      run();
-                      check_definition(arena.device(), op);
-                    }};
-    };
-    add_row(bench, fmt::format("{}/{}/{}/R{}", name, passes[pass], precision, R), work, make,
+  const bool user_chose_size = layer.name.empty() || R > 1;  // One replica of a preset's layer is small.
+  if (user_chose_size) require_memory(*bench.device, with_replicas(name, R), 3 * work.bytes, 3 * work.bytes);
+
+  const auto add_pass = [&](const char* pass, Direction direction) {
+    shape.direction = direction;
+    const RowFactory make = layer_pass_factory(shape, linear);
+    add_row(bench, fmt::format("{}/{}/{}/R{}", name, pass, precision, R), work, make,
             bench.is_cpu() ? dnnl_timer(bench, shape) : cuda_timer(bench, linear, shape.precision, make));
-  }
+  };
+  add_pass("forward", transposed ? Direction::kInputGrad : Direction::kForward);
+  add_pass("input grad", transposed ? Direction::kForward : Direction::kInputGrad);
+  add_pass("weight grad", Direction::kWeightGrad);
 }
 
 void add_matrix_rows(const Bench& bench, const std::vector<int64_t>& replicas,

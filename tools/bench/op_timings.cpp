@@ -133,6 +133,17 @@ class Recorder final : public ForwardingDevice<Recorder> {
   std::vector<RecordedOp> list_;
 };
 
+/// Times one call of `op` in isolation. With `compares_with_dnnl`, also times its product alone, in agon and oneDNN.
+OpTiming time_one_call(const Bench& bench, const RecordedOp& op, bool compares_with_dnnl) {
+  OpTiming call;
+  call.times = 1;
+  call.seconds = best_seconds(*bench.device, op.replay, bench.is_cpu() ? 1 : 20);
+  call.roofline = bench.roofline.seconds(op.work);
+  call.flops = op.work.flops * (op.product ? fraction_inside(op.product->shape) : 1);
+  if (compares_with_dnnl && op.product) call.products = time_product(bench, *op.product);
+  return call;
+}
+
 /// Adds `factor` times each number of `part` to `sum`.
 void add_scaled(OpTiming& sum, const OpTiming& part, double factor) {
   sum.times += factor * part.times;
@@ -148,29 +159,25 @@ void add_scaled(OpTiming& sum, const OpTiming& part, double factor) {
 
 std::vector<OpTiming> time_operations(const Bench& bench, const IterationRunner& iterate, bool by_layer) {
   const auto recorder = std::make_shared<Recorder>(bench.device);
-  std::map<std::string, OpTiming> parts;
-  const bool compares = !by_layer && bench.is_cpu();
-  std::map<std::string, OpTiming> calls;  // timing of one call of each distinct operation
-  double iterations = -1;
-  iterate(recorder, [&] {
-    const std::vector<RecordedOp> list = recorder->take();
-    ++iterations;
-    if (iterations == 0) return;  // The first iteration includes setup.
-    for (const RecordedOp& op : list) {
-      const auto [entry, is_new] = calls.try_emplace(fmt::format("{} {} {}", op.what, op.work.flops, op.work.bytes));
-      OpTiming& call = entry->second;
-      if (is_new) {
-        call.times = 1;
-        call.seconds = best_seconds(*bench.device, op.replay, bench.is_cpu() ? 1 : 20);
-        call.roofline = bench.roofline.seconds(op.work);
-        call.flops = op.work.flops * (op.product ? fraction_inside(op.product->shape) : 1);
-        if (compares && op.product) call.products = time_product(bench, *op.product);
-      }
-      add_scaled(parts[by_layer ? op.layer : op.what], call, 1);
+  const bool compares_with_dnnl = !by_layer && bench.is_cpu();
+  std::map<std::string, OpTiming> calls;   // one call of each distinct operation
+  std::map<std::string, OpTiming> totals;  // sums over the timed iterations, by layer or by operation
+  bool is_first_iteration = true;
+  double timed_iterations = 0;
+  const auto after_each_iteration = [&] {
+    const std::vector<RecordedOp> recorded = recorder->take();
+    if (std::exchange(is_first_iteration, false)) return;  // It includes setup.
+    ++timed_iterations;
+    for (const RecordedOp& op : recorded) {
+      const std::string key = fmt::format("{} {} {}", op.what, op.work.flops, op.work.bytes);
+      if (!calls.contains(key)) calls.emplace(key, time_one_call(bench, op, compares_with_dnnl));
+      add_scaled(totals[by_layer ? op.layer : op.what], calls.at(key), 1);
     }
-  });
+  };
+  iterate(recorder, after_each_iteration);
   std::vector<OpTiming> longest_first;
-  for (const auto& [what, part] : parts) add_scaled(longest_first.emplace_back(OpTiming{what}), part, 1 / iterations);
+  for (const auto& [what, total] : totals)
+    add_scaled(longest_first.emplace_back(OpTiming{what}), total, 1 / timed_iterations);
   std::ranges::sort(longest_first, std::greater(), &OpTiming::seconds);
   return longest_first;
 }

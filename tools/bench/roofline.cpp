@@ -17,6 +17,19 @@ double launch_seconds(Device& device, const std::shared_ptr<Device>& borrowed) {
   return best_seconds(device, launch, 1000);
 }
 
+/// Returns the memory bandwidth in bytes per second, on a buffer of `count` floats. Each timing has `calls` passes.
+double measure_bandwidth(const std::shared_ptr<Device>& device, int64_t count, int calls) {
+  const Buffer<float> buffer(device, count);
+  const StridedPtr<float> values{buffer.data(), count};
+  device->run(ops::Fill{1, count, values, 0.5f});
+  // In place, because a CPU also reads a separate destination (write-allocate), which would not be counted.
+  const ops::Axpby in_place{
+      .replicas = 1, .count = count, .x = values, .y = values, .a = 0.f, .b = 1.f, .intra_op = true};
+  const auto pass = [&] { device->run(in_place); };
+  const double bytes = 8. * static_cast<double>(count);  // Each float is read and written once.
+  return bytes / best_seconds(*device, pass, calls);
+}
+
 }  // namespace
 
 double Roofline::seconds(const Work& work) const {
@@ -34,19 +47,9 @@ Roofline measure_roofline(Device& device) {
   const bool emulated = device.name().find("emulated") != std::string::npos;
   Roofline roofline;
   if (!cpu) roofline.launch_seconds = launch_seconds(device, borrowed);
-  {
-    const int64_t count = emulated ? 1 << 16 : int64_t{1} << 26;  // 256 MB
-    const Buffer<float> buffer(borrowed, count);
-    const StridedPtr<float> values{buffer.data(), count};
-    device.run(ops::Fill{1, count, values, 0.5f});
-    // In place, because a CPU also reads a separate destination (write-allocate), which would not be counted.
-    const ops::Axpby in_place{
-        .replicas = 1, .count = count, .x = values, .y = values, .a = 0.f, .b = 1.f, .intra_op = true};
-    const double seconds = best_seconds(
-        device, [&] { device.run(in_place); }, cpu ? 1 : 10);
-    // Each float is read and written once.
-    roofline.bytes_per_second = 8. * static_cast<double>(count) / seconds;
-  }
+  // 256 MiB exceed the caches. An emulated GPU is too slow for such sizes, here and below.
+  const int64_t floats = emulated ? 1 << 16 : int64_t{1} << 26;
+  roofline.bytes_per_second = measure_bandwidth(borrowed, floats, /*calls=*/cpu ? 1 : 10);
   int64_t n = cpu ? 960 : 8192;  // side of the matrices; 1024 would cause cache-set conflicts on a CPU
   if (emulated) n = 64;
   Arena arena(borrowed);

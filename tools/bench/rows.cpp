@@ -11,6 +11,33 @@
 namespace agon::bench {
 namespace {
 
+/// Runs `kernel` once, and checks the operands in its `arena` against those of the same row on a CPU device, which are
+/// left in `reference`.
+void check_row_output(const Bench& bench, const Kernel& kernel, const Arena& arena, const RowFactory& make,
+                      Precision precision, std::optional<Arena>& reference) {
+  if (kernel.run_and_check)
+    kernel.run_and_check();
+  else
+    kernel.run();
+  const int threads = bench.is_cpu() ? 1 : 0;  // A CPU is compared with a single thread, and a GPU with all cores.
+  reference.emplace(open_device("cpu", threads));
+  make(*reference).run();
+  arena.expect_equal(*reference, precision, bench.device->name());
+}
+
+/// Returns the seconds of one call of `kernel`, and adds its rates to `counters`.
+double time_row_kernel(const Bench& bench, const Kernel& kernel, const Work& work, Counters& counters) {
+  const double start = now();
+  const double waited = seconds_waiting();
+  const double seconds = bench.time(*bench.device, kernel.run);
+  // For a counter that is always 0, Google Benchmark would write a NaN, which is not JSON.
+  counters["waiting%"] = 100 * std::max(1e-12, seconds_waiting() - waited) / (now() - start);
+  if (work.flops > 0) counters["GFLOP/s"] = 1e-9 * work.flops / seconds;
+  counters["GB/s"] = 1e-9 * work.bytes / seconds;
+  counters["roofline%"] = 100 * bench.roofline.seconds(work) / seconds;
+  return seconds;
+}
+
 /// Prints one line for each row, with the medians of its repetitions.
 class Table final : public benchmark::BenchmarkReporter {
  public:
@@ -145,33 +172,22 @@ void register_row(RowOptions& options, const std::string& name, const std::funct
 
 void add_row(const Bench& bench, const std::string& name, Work work, const RowFactory& make,
              const LibraryTimer& library) {
-  register_row(*bench.options, name + "/" + bench.device->name(),
-               [=, checked = std::make_shared<bool>(!bench.options->check)](Counters& counters) {
-                 Arena arena(bench.device);
-                 const Kernel kernel = make(arena);
-                 std::optional<Arena> reference;
-                 if (!*checked) {  // Only the first repetition compares the outputs with those of a CPU device.
-                   *checked = true;
-                   if (kernel.run_and_check)
-                     kernel.run_and_check();
-                   else
-                     kernel.run();
-                   make(reference.emplace(open_device("cpu", bench.is_cpu() ? 1 : 0))).run();
-                   arena.expect_equal(*reference, work.precision, bench.device->name());
-                 }
-                 arena.zero_decaying();
-                 const double start = now();
-                 const double waited = seconds_waiting();
-                 const double seconds = bench.time(*bench.device, kernel.run);
-                 // For a counter that is always 0, Google Benchmark would write a NaN, which is not JSON.
-                 counters["waiting%"] = 100 * std::max(1e-12, seconds_waiting() - waited) / (now() - start);
-                 if (work.flops > 0) counters["GFLOP/s"] = 1e-9 * work.flops / seconds;
-                 counters["GB/s"] = 1e-9 * work.bytes / seconds;
-                 counters["roofline%"] = 100 * bench.roofline.seconds(work) / seconds;
-                 if (const double theirs = library ? library(reference, counters) : 0)
-                   counters["speedup"] = theirs / seconds;
-                 return seconds;
-               });
+  const auto needs_check = std::make_shared<bool>(bench.options->check);  // Only the first repetition checks.
+  const auto measure = [bench, work, make, library, needs_check](Counters& counters) {
+    Arena arena(bench.device);
+    const Kernel kernel = make(arena);
+    std::optional<Arena> reference;
+    if (*needs_check) {
+      *needs_check = false;
+      check_row_output(bench, kernel, arena, make, work.precision, reference);
+    }
+    arena.zero_decaying();
+    const double seconds = time_row_kernel(bench, kernel, work, counters);
+    const double library_seconds = library ? library(reference, counters) : 0;
+    if (library_seconds != 0) counters["speedup"] = library_seconds / seconds;
+    return seconds;
+  };
+  register_row(*bench.options, name + "/" + bench.device->name(), measure);
 }
 
 void run_rows(const RowOptions& options, bool as_table) {

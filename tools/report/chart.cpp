@@ -157,6 +157,32 @@ Html draw_series(const Series& line, const PlotArea& area, const ChartOptions& o
   return html("<g class=\"{}\"><path d=\"{}{}\"/>{}</g>\n", css_classes(line.color, line.dashed), path, bars, dots);
 }
 
+/// Returns the label of each row of a dot plot. Long names are shortened, unless two labels would then be equal.
+std::vector<std::string> dot_row_labels(const std::vector<DotRow>& rows) {
+  std::set<std::string> short_names;
+  for (const DotRow& row : rows) short_names.insert(elide_middle(row.name));
+  const bool stay_distinct = short_names.size() == rows.size();
+  std::vector<std::string> labels;
+  for (const DotRow& row : rows) labels.push_back(stay_distinct ? elide_middle(row.name) : row.name);
+  return labels;
+}
+
+/// Returns the minimum and the maximum of the finite values and bars of `rows`. Without any, the minimum is larger.
+std::pair<double, double> dot_plot_range(const std::vector<DotRow>& rows) {
+  double min = 1e300, max = -1e300;
+  const auto include = [&](double value) {
+    if (!std::isfinite(value)) return;
+    min = std::min(min, value);
+    max = std::max(max, value);
+  };
+  for (const DotRow& row : rows) {
+    include(row.mean - row.stddev);
+    include(row.mean + row.stddev);
+    for (const double value : row.values) include(value);
+  }
+  return {min, max};
+}
+
 }  // namespace
 
 Html line_chart(const std::vector<Series>& series, const ChartOptions& options) {
@@ -179,26 +205,11 @@ Html legend(const std::vector<std::string>& names) {
 
 Html dot_plot(const std::vector<DotRow>& rows, const ChartOptions& options) {
   constexpr double kRow = 24, kCharWidth = 6.5, kPlot = 324;
-  // Shorten the names of the rows, unless two of them would then be equal.
-  std::set<std::string> short_names;
-  for (const DotRow& row : rows) short_names.insert(elide_middle(row.name));
-  const auto name_of = [&](const DotRow& row) {
-    return short_names.size() == rows.size() ? elide_middle(row.name) : row.name;
-  };
-  size_t longest = 0;
-  double min = 1e300, max = -1e300;
-  const auto include = [&](double value) {
-    if (!std::isfinite(value)) return;
-    min = std::min(min, value);
-    max = std::max(max, value);
-  };
-  for (const DotRow& row : rows) {
-    longest = std::max(longest, name_of(row).size());
-    include(row.mean - row.stddev);
-    include(row.mean + row.stddev);
-    for (const double value : row.values) include(value);
-  }
+  const auto [min, max] = dot_plot_range(rows);
   if (max < min) return {};
+  const std::vector<std::string> labels = dot_row_labels(rows);
+  size_t longest = 0;
+  for (const std::string& label : labels) longest = std::max(longest, label.size());
   const Axis axis(min, max, options.bytes, /*ticks=*/4);
   const double bottom = kTop + kRow * static_cast<double>(rows.size());
   const double names_width = 20 + kCharWidth * static_cast<double>(longest);
@@ -213,7 +224,7 @@ Html dot_plot(const std::vector<DotRow>& rows, const ChartOptions& options) {
     const DotRow& row = rows[i];
     const double y = kTop + kRow * (static_cast<double>(i) + 0.5);
     svg += html("<text class=\"y\" x=\"{}\" y=\"{:.1f}\"><title>{}</title>{}</text>", names_width - 10, y + 4, row.name,
-                name_of(row));
+                labels[i]);
     if (!std::isfinite(row.mean)) continue;
     // Draw a bar over mean +- standard deviation with a tick at the mean, and then a dot for each value.
     svg += html("<g class=\"c{}\"><path d=\"M{:.1f} {:.1f}H{:.1f}M{:.1f} {:.1f}v10\"/>", i % 8,

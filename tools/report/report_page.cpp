@@ -92,27 +92,27 @@ std::map<std::string, std::string> logged_metrics(const std::vector<ReportedRun>
   return titles;
 }
 
+/// Averages consecutive points of a curve, so that at most 600 remain and the page stays small. Each mean gets the x of
+/// the last point that it covers.
+std::vector<std::pair<double, double>> downsampled_curve(const std::vector<std::pair<double, double>>& points) {
+  const size_t stride = points.size() / 600 + 1;
+  std::vector<std::pair<double, double>> means;
+  for (size_t begin = 0; begin < points.size(); begin += stride) {
+    const size_t end = std::min(points.size(), begin + stride);
+    double mean = 0;
+    for (size_t j = begin; j < end; ++j) mean += points[j].second / static_cast<double>(end - begin);
+    means.emplace_back(points[end - 1].first, mean);
+  }
+  return means;
+}
+
 /// Returns a chart for each logged loss or metric, with a line for each run.
 Html loss_charts(const std::vector<ReportedRun>& runs) {
   Html figures;
   for (const auto& [key, title] : logged_metrics(runs)) {
     std::vector<Series> series;
-    for (size_t i = 0; i < runs.size(); ++i) {
-      auto points = curve(runs[i].record, "log", key);
-      // Average down to at most 600 points, to keep the page small.
-      const size_t stride = points.size() / 600 + 1;
-      std::vector<std::pair<double, double>> means;
-      for (size_t begin = 0; begin < points.size(); begin += stride) {
-        double x = 0, y = 0;
-        const size_t end = std::min(points.size(), begin + stride);
-        for (size_t j = begin; j < end; ++j) {
-          x = points[j].first;
-          y += points[j].second / static_cast<double>(end - begin);
-        }
-        means.emplace_back(x, y);
-      }
-      series.push_back({runs[i].label, std::move(means), static_cast<int>(i)});
-    }
+    for (size_t i = 0; i < runs.size(); ++i)
+      series.push_back({runs[i].label, downsampled_curve(curve(runs[i].record, "log", key)), static_cast<int>(i)});
     figures += line_chart(series, {.title = title, .note = "mean between log steps", .x_title = "iterations"});
   }
   return figures;
@@ -143,27 +143,32 @@ std::string best_generator(const json& summary) {
                      cell(best, "iteration"), text);
 }
 
+/// Returns the latest value of every field in metrics.jsonl, as of the last evaluation if there was one.
+json latest_metrics(const RunRecord& run) {
+  json fields = json::object();
+  json at_last_evaluation;
+  for (const json& line : run.metrics) {
+    if (!line.contains("event")) fields.update(line);
+    if (line.value("kind", "") == "evaluation") at_last_evaluation = fields;
+  }
+  return at_last_evaluation.is_null() ? fields : at_last_evaluation;
+}
+
 /// Returns the latest state of a run in the format of summary.json, plus "bytes". During training, summary.json dates
 /// from the last checkpoint, so a newer evaluation (or, before the first evaluation, a newer log line) overrides it.
 json latest_summary(const RunRecord& run) {
   json summary = json::object();
-  json line = json::object();  // the latest value of every field in metrics.jsonl
-  json evaluation;             // `line` as it was at the last evaluation
   if (run.summary) {
     summary = *run.summary;
     summary["bytes"] = total_bytes(summary);
   }
-  for (const json& next : run.metrics) {
-    const std::string kind = next.value("kind", "");
-    if (!next.contains("event")) line.update(next);
-    if (kind == "evaluation") evaluation = line;
-  }
-  if (!evaluation.is_null()) line = evaluation;
-  if (line.value("iteration", int64_t{0}) <= summary.value("iterations", int64_t{0})) return summary;
-  summary["iterations"] = line["iteration"];
+  const json latest = latest_metrics(run);
+  const bool summary_is_current = latest.value("iteration", int64_t{0}) <= summary.value("iterations", int64_t{0});
+  if (summary_is_current) return summary;
+  summary["iterations"] = latest.value("iteration", json());
   for (const char* key : {"iterations_per_second", "seconds_training", "seconds_evaluating", "bytes", "weights_hash"}) {
-    summary.erase(key);
-    if (line.contains(key) && line[key].is_number()) summary[key] = line[key];
+    summary.erase(key);  // An outdated value is not shown, even if the metrics have no newer one.
+    if (latest.contains(key) && latest[key].is_number()) summary[key] = latest[key];
   }
   return summary;
 }
@@ -196,9 +201,11 @@ Html result_row(const ReportedRun& run, const std::vector<ScoreKind>& shown) {
   else if (summary.value("interrupted", !run.record.summary))
     row += html(" (unfinished)");
   for (const ScoreKind& score : shown) row += html("<td>{}", score_cell(scores, score.key));
+  const auto duration = [&](const char* key) -> std::string {
+    return summary.contains(key) ? format_duration(summary[key].get<double>()) : "?";
+  };
   return row + html("<td>{}<td>{}<td>{}<td>{}<td><code>{}</code>\n", cell(summary, "iterations_per_second"),
-                    format_duration(summary.value("seconds_training", -1.0)),
-                    format_duration(summary.value("seconds_evaluating", -1.0)),
+                    duration("seconds_training"), duration("seconds_evaluating"),
                     summary.contains("bytes") ? format_bytes(summary["bytes"].get<double>()) : "–",
                     summary.value("weights_hash", "–"));
 }
@@ -392,6 +399,13 @@ ReportedRun run_without_metrics(const std::string& path, const app::RunStatus& s
   return run;
 }
 
+/// Returns the overrides with which a plan covers only the completed iterations of an interrupted run. Other runs get
+/// none, because world.crash_every = "auto" depends on run.iterations.
+std::vector<std::string> completed_part_overrides(const RunRecord& run) {
+  if (!run.summary || !run.summary->value("interrupted", false)) return {};
+  return {fmt::format("run.iterations={}", std::max<int64_t>(1, run.summary->value("iterations", int64_t{1})))};
+}
+
 /// Reads the run folder at `path`, and plans its run so that the report can compare measured and predicted traffic. If
 /// planning fails, the reason is stored in plan_note.
 ReportedRun load_reported_run(const std::string& path, ShapeCache& shapes, const app::Frontend& frontend) {
@@ -406,17 +420,9 @@ ReportedRun load_reported_run(const std::string& path, ShapeCache& shapes, const
     frontend.print("agon: warning: {}\n", error.what());
   }
   run.label = run.record.name;
-  std::vector<std::string> completed_iterations;
-  if (run.record.summary)
-    completed_iterations.push_back(
-        fmt::format("run.iterations={}", std::max<int64_t>(1, run.record.summary->value("iterations", int64_t{1}))));
   run.settings = app::recorded_settings(path);
   try {
-    // For an interrupted run, plan only the completed iterations. Leave run.iterations alone otherwise, because
-    // world.crash_every = "auto" depends on it.
-    const bool plans_whole_run = !run.record.summary || !run.record.summary->value("interrupted", false);
-    const Settings settings =
-        app::settings_of_run(path, plans_whole_run ? std::vector<std::string>{} : completed_iterations, frontend);
+    const Settings settings = app::settings_of_run(path, completed_part_overrides(run.record), frontend);
     run.plan = plan(settings, training_shape(path, settings, shapes, frontend));
   } catch (const Error& error) {
     run.plan_note = error.what();

@@ -65,49 +65,39 @@ const CLI::App& chosen_command(const CLI::App& app, std::string& path) {
   return chosen.empty() ? app : chosen_command(*chosen.front(), path);
 }
 
-/// Turns a CLI11 parse error into a one-line message that suggests the closest valid flag or command.
-std::string parse_error_message(const CLI::App& program, const CLI::ParseError& error,
-                                const std::vector<std::string>& arguments) {
-  std::string path;
-  const CLI::App& command = chosen_command(program, path);
-  const std::vector<std::string> commands = command_names(command);
-  const auto unparsed =
-      dynamic_cast<const CLI::ExtrasError*>(&error) ? program.remaining(true) : std::vector<std::string>{};
-  if (std::ranges::any_of(unparsed, [](const std::string& word) { return word.starts_with("--summaries"); }))
-    fail_without_privacy("--summaries");
-  const auto flag =
-      std::find_if(unparsed.begin(), unparsed.end(), [](const std::string& word) { return word.rfind('-', 0) == 0; });
-  if (flag != unparsed.end()) {
-    std::vector<std::string> known;
-    for (const CLI::Option* option : command.get_options())
-      for (const std::string& name : option->get_lnames()) known.push_back("--" + name);
-    const std::string word = flag->substr(0, flag->find('='));
-    return fmt::format("{} has no option {}; did you mean {}? See {} --help", path, word, nearest(word, known), path);
+/// Says that `command`, whose full name is `path`, has no such `flag`, and suggests the closest valid one.
+std::string unknown_flag_message(const CLI::App& command, const std::string& path, const std::string& flag) {
+  std::vector<std::string> known;
+  for (const CLI::Option* option : command.get_options())
+    for (const std::string& name : option->get_lnames()) known.push_back("--" + name);
+  const std::string name = flag.substr(0, flag.find('='));
+  return fmt::format("{} has no option {}; did you mean {}? See {} --help", path, name, nearest(name, known), path);
+}
+
+/// Says that the subcommand of `command` is missing from `arguments`, or unknown, and lists the valid ones.
+std::string bad_subcommand_message(const CLI::App& command, const std::string& path,
+                                   const std::vector<std::string>& arguments) {
+  const std::vector<std::string> subcommands = command_names(command);
+  const auto command_word = std::find(arguments.begin(), arguments.end(), command.get_name());
+  const bool is_top_level = command_word == arguments.end();  // The program's own name is not among the arguments.
+  const auto subcommand = std::find_if(is_top_level ? arguments.begin() : command_word + 1, arguments.end(),
+                                       [](const std::string& word) { return !word.starts_with('-'); });
+  if (subcommand == arguments.end()) {
+    const bool has_only_flags = is_top_level && !arguments.empty();
+    const std::string subject = has_only_flags ? fmt::format("{} has no option {} and", path, arguments.front()) : path;
+    return fmt::format("{} expects a command: {}", subject, format_list(subcommands, "or"));
   }
-  if (!commands.empty()) {
-    // The unknown subcommand is the first positional argument after the command's name.
-    const auto command_word = std::find(arguments.begin(), arguments.end(), command.get_name());
-    const auto word =
-        std::find_if(command_word == arguments.end() ? arguments.begin() : command_word + 1, arguments.end(),
-                     [](const std::string& argument) { return argument.rfind('-', 0) != 0; });
-    if (word == arguments.end()) {
-      const std::string subject = command_word == arguments.end() && !arguments.empty()
-                                      ? fmt::format("{} has no option {} and", path, arguments.front())
-                                      : path;
-      return fmt::format("{} expects a command: {}", subject, format_list(commands, "or"));
-    }
-    if (*word == "summarize") fail_without_privacy("agon summarize");
-    return fmt::format("{} has no command \"{}\"; did you mean \"{}\"? The commands are {}", path, *word,
-                       nearest(*word, commands), format_list(commands));
-  }
-  if (!unparsed.empty())
-    return fmt::format("{} got an unexpected argument \"{}\"; see {} --help", path, unparsed.front(), path);
-  if (const auto* mismatch = dynamic_cast<const CLI::ArgumentMismatch*>(&error)) {  // "--seed: 1 required S missing"
-    const std::string text = mismatch->what();
+  if (*subcommand == "summarize") fail_without_privacy("agon summarize");
+  return fmt::format("{} has no command \"{}\"; did you mean \"{}\"? The commands are {}", path, *subcommand,
+                     nearest(*subcommand, subcommands), format_list(subcommands));
+}
+
+/// Rewords CLI11's own message, such as one about a missing or malformed value, for the command called `path`.
+std::string reworded_parse_error(const CLI::ParseError& error, const std::string& path) {
+  std::string text = error.what();
+  if (dynamic_cast<const CLI::ArgumentMismatch*>(&error))  // "--seed: 1 required S missing"
     return fmt::format("{}: {} expects a value, got none; see {} --help", path, text.substr(0, text.find(':')), path);
-  }
   if (dynamic_cast<const CLI::ConversionError*>(&error)) {  // "Could not convert: --size = nan"
-    const std::string text = error.what();
     const size_t colon = text.find(": ");
     const size_t equals = text.find(" = ");
     if (colon < equals && equals != std::string::npos) {
@@ -116,9 +106,26 @@ std::string parse_error_message(const CLI::App& program, const CLI::ParseError& 
       return fmt::format("{} expects a valid number, got {}; see {} --help", option, value, path);
     }
   }
-  std::string reason = error.what();
-  std::replace(reason.begin(), reason.end(), '\n', ' ');
-  return fmt::format("{}: {}; see {} --help", path, reason, path);
+  std::replace(text.begin(), text.end(), '\n', ' ');
+  return fmt::format("{}: {}; see {} --help", path, text, path);
+}
+
+/// Turns a CLI11 parse error into a one-line message that suggests the closest valid flag or command.
+std::string parse_error_message(const CLI::App& program, const CLI::ParseError& error,
+                                const std::vector<std::string>& arguments) {
+  std::string path;
+  const CLI::App& command = chosen_command(program, path);
+  const auto unparsed =
+      dynamic_cast<const CLI::ExtrasError*>(&error) ? program.remaining(true) : std::vector<std::string>{};
+  if (std::ranges::any_of(unparsed, [](const std::string& word) { return word.starts_with("--summaries"); }))
+    fail_without_privacy("--summaries");
+  const auto flag = std::ranges::find_if(unparsed, [](const std::string& word) { return word.starts_with('-'); });
+  if (flag != unparsed.end()) return unknown_flag_message(command, path, *flag);
+  const bool expects_subcommand = !command_names(command).empty();
+  if (expects_subcommand) return bad_subcommand_message(command, path, arguments);
+  if (!unparsed.empty())
+    return fmt::format("{} got an unexpected argument \"{}\"; see {} --help", path, unparsed.front(), path);
+  return reworded_parse_error(error, path);
 }
 
 /// Makes the last value of a repeated option win. Rejects empty values, so that an unset shell variable does not
@@ -183,6 +190,13 @@ void describe_program(CLI::App& program, const AlgorithmKind& kind) {
                              program_name()));
 }
 
+/// Adds a hidden stand-in for a command that this build lacks. It accepts any arguments, and names the missing part.
+void add_absent_command(CLI::App& program, const Command& command) {
+  CLI::App* absent = program.add_subcommand(command.name)->group("")->prefix_command();
+  absent->set_help_flag();  // Removes --help.
+  absent->callback([command] { fail_without_part(command.part.value(), "agon " + command.name); });
+}
+
 /// Adds the commands of kGroups to `program`, along with the top-level help.
 void add_commands(CLI::App& program) {
   program.name(program_name());
@@ -205,13 +219,10 @@ void add_commands(CLI::App& program) {
       if (const auto found = registered_commands().find(command.name); found != registered_commands().end()) {
         found->second(program);
         program.get_subcommand(command.name)->group(group.title);
-        continue;
+      } else {
+        has_all_parts = false;
+        add_absent_command(program, command);
       }
-      // This build lacks the command. A hidden stand-in accepts any arguments, and says which part is missing.
-      has_all_parts = false;
-      CLI::App* absent = program.add_subcommand(command.name)->group("")->prefix_command();
-      absent->set_help_flag();
-      absent->callback([command] { fail_without_part(command.part.value(), "agon " + command.name); });
     }
   configure_options(program);
   if (main_program()) return describe_program(program, *main_program());

@@ -17,6 +17,7 @@
 #include <cstring>
 #include <filesystem>
 #include <memory>
+#include <optional>
 #include <random>
 #include <string_view>
 #include <thread>
@@ -150,11 +151,8 @@ class StderrFilter {
   std::string line_;
 };
 
-/// Waits for all children, and returns the exit code of the first child, or -1 if a signal has killed it.
-/// The run reports its own exit code by writing to the file `status_fd`. A first stop signal is only forwarded, so that
-/// the run can save a checkpoint. After a second one, or once the run has reported its exit code, the children get one
-/// second to exit before they are terminated.
-int wait_for_children(int status_fd, bool by_mpirun, StderrFilter& errors) {
+/// Forwards stop signals and Ctrl-Z to the children.
+void forward_signals_to_children() {
   const auto forward = [](int signal) {  // as SIGUSR1: on other signals mpirun kills all ranks within a second
     if (stops.record_signal(signal)) signal_children(SIGUSR1);
   };
@@ -162,40 +160,71 @@ int wait_for_children(int status_fd, bool by_mpirun, StderrFilter& errors) {
     const auto previous_handler = std::signal(signal, signal == SIGTSTP ? suspend_all : +forward);
     if (previous_handler == SIG_IGN) std::signal(signal, SIG_IGN);  // Keep it ignored, as under nohup.
   }
-  using namespace std::chrono_literals;
+}
+
+/// Reaps a child that has ended, without blocking. Returns how it has ended, or nullopt if none has.
+std::optional<siginfo_t> reap_child() {
+  siginfo_t ended{};  // WNOWAIT reserves the PID until it is removed from `children`
+  if (waitid(P_ALL, 0, &ended, WEXITED | WNOHANG | WNOWAIT) != 0 || ended.si_pid <= 0) return std::nullopt;
+  std::replace(children.begin(), children.end(), ended.si_pid, 0);
+  waitpid(ended.si_pid, nullptr, 0);
+  return ended;
+}
+
+/// Terminates children that outlive the run. A first stop signal starts no deadline, so that the run can save a
+/// checkpoint. After a second one, or once the run has reported its exit code, the children get one second to exit.
+class ChildDeadline {
+ public:
+  static constexpr std::chrono::milliseconds kTick{10};
+
+  explicit ChildDeadline(bool by_mpirun) : by_mpirun_(by_mpirun) {}
+
+  /// Advances the clock by kTick, and signals the children if their grace period is over.
+  void tick(bool run_has_reported) {
+    using namespace std::chrono_literals;
+    if (stops.count() == 0) time_before_stop_ += kTick;
+    const bool has_nothing_to_save = run_has_reported || stops.count() > 1;
+    // mpirun drops signals during its startup, so an early stop request gets a deadline too, but a longer one.
+    const bool signal_may_be_lost = by_mpirun_ && stops.count() > 0 && time_before_stop_ < 3s;
+    if (has_nothing_to_save)
+      grace_left_ -= 6 * kTick;  // uses up the six seconds in one
+    else if (signal_may_be_lost)
+      grace_left_ -= kTick;
+    if (grace_left_ > 0ms) return;
+    // Given one SIGTERM and enough time, mpirun cleans up its ranks and temporary folders.
+    if (by_mpirun_ && overdue_ == 0ms)
+      signal_children(SIGTERM);
+    else if (!by_mpirun_ || overdue_ > 12s)
+      signal_children(SIGKILL);
+    overdue_ += kTick;
+  }
+
+ private:
+  bool by_mpirun_;
+  std::chrono::milliseconds time_before_stop_{0};
+  std::chrono::milliseconds grace_left_{6000};
+  std::chrono::milliseconds overdue_{0};
+};
+
+/// Waits for all children, and returns the exit code of the first child, or nullopt if a signal has killed it.
+/// The run reports its own exit code by writing to the file `status_fd`.
+std::optional<int> wait_for_children(int status_fd, bool by_mpirun, StderrFilter& errors) {
+  forward_signals_to_children();
   const pid_t first = children.front();
-  int exit_code = -1;
-  auto time_before_stop = 0ms;
-  auto grace_used = 0ms;
-  auto terminating_for = 0ms;
-  for (size_t remaining = children.size(); remaining > 0;) {
-    siginfo_t ended{};  // WNOWAIT reserves the PID until it is removed from `children`
-    if (waitid(P_ALL, 0, &ended, WEXITED | WNOHANG | WNOWAIT) == 0 && ended.si_pid > 0) {
-      --remaining;
-      std::replace(children.begin(), children.end(), ended.si_pid, 0);
-      waitpid(ended.si_pid, nullptr, 0);
-      if (ended.si_pid == first && ended.si_code == CLD_EXITED) exit_code = ended.si_status;
+  std::optional<int> exit_code;
+  ChildDeadline deadline(by_mpirun);
+  size_t running = children.size();
+  while (running > 0) {
+    if (const std::optional<siginfo_t> ended = reap_child()) {
+      --running;
+      if (ended->si_pid == first && ended->si_code == CLD_EXITED) exit_code = ended->si_status;
       continue;
     }
     errors.forward();
-    std::this_thread::sleep_for(10ms);
+    std::this_thread::sleep_for(ChildDeadline::kTick);
     struct stat file {};
-    const bool has_reported = fstat(status_fd, &file) == 0 && file.st_size > 0;
-    if (stops.count() == 0) time_before_stop += 10ms;
-    const bool signal_may_be_lost =
-        by_mpirun && stops.count() > 0 && time_before_stop < 3s;  // mpirun drops signals during startup
-    // The grace period is 6 s if mpirun may have lost the signal. It runs six times as fast if no work is left to save.
-    if (has_reported || stops.count() > 1)
-      grace_used += 60ms;
-    else if (signal_may_be_lost)
-      grace_used += 10ms;
-    if (grace_used < 6s) continue;
-    // Given one SIGTERM and enough time, mpirun cleans up its ranks and temporary folders.
-    if (by_mpirun && terminating_for == 0ms)
-      signal_children(SIGTERM);
-    else if (!by_mpirun || terminating_for > 12s)
-      signal_children(SIGKILL);
-    terminating_for += 10ms;
+    const bool run_has_reported = fstat(status_fd, &file) == 0 && file.st_size > 0;
+    deadline.tick(run_has_reported);
   }
   return exit_code;
 }
@@ -298,6 +327,17 @@ const char* why_no_exit_code(bool by_mpirun) {
   return by_mpirun ? "they were killed, or mpirun terminated them" : "they were killed";
 }
 
+/// Starts the children of `plan`, and returns the result of wait_for_children().
+std::optional<int> run_children(const ChildPlan& plan, int status_fd, bool by_mpirun) {
+  StderrFilter errors;
+  for (const Environment& variables : plan.variables)
+    spawn_child(plan.line, variables, by_mpirun ? errors.write_fd() : STDERR_FILENO);
+  const pid_t first_child = children.front();
+  const std::optional<int> exit_code = wait_for_children(status_fd, by_mpirun, errors);
+  if (by_mpirun) remove_mpirun_session(first_child);
+  return exit_code;
+}
+
 /// Starts the ranks, waits for them, and exits with the code that they report.
 void launch(const LaunchArguments& arguments) {
   if (arguments.ranks < 1 || arguments.ranks > kMaxRanks)
@@ -322,15 +362,7 @@ void launch(const LaunchArguments& arguments) {
   setenv(kLaunchStatus, fmt::format("/proc/{}/fd/{}", getpid(), status_fd).c_str(), /*overwrite=*/1);
 
   std::signal(SIGPIPE, SIG_IGN);  // inherited by the ranks: a closed output pipe must not end the run
-  int exit_code = -1;
-  {
-    StderrFilter errors;
-    for (const Environment& variables : plan.variables)
-      spawn_child(plan.line, variables, by_mpirun ? errors.write_fd() : STDERR_FILENO);
-    const pid_t mpirun = children.front();
-    exit_code = wait_for_children(status_fd, by_mpirun, errors);
-    if (by_mpirun) remove_mpirun_session(mpirun);
-  }
+  const std::optional<int> first_child_code = run_children(plan, status_fd, by_mpirun);
   char code[16] = "";
   if (pread(status_fd, code, sizeof(code) - 1, 0) > 0) {
     const int reported = std::atoi(code);
@@ -338,7 +370,9 @@ void launch(const LaunchArguments& arguments) {
     const bool was_stopped = reported > 128 && stops.count() > 0;
     std::_Exit(was_stopped ? stops.exit_code() : reported);
   }
-  if (exit_code == static_cast<int>(ErrorCode::kUsage)) std::_Exit(exit_code);
+  // A child that cannot start its program has already said why, in spawn_child().
+  constexpr int kUsageCode = static_cast<int>(ErrorCode::kUsage);
+  if (first_child_code == kUsageCode) std::_Exit(kUsageCode);
   fail(ErrorCode::kRun, "the processes exited without a result: {}", why_no_exit_code(by_mpirun));
 }
 

@@ -43,17 +43,8 @@ void print_traffic(const json& traffic, const std::string& title, const std::str
                  traffic_cell(traffic, "server", period, kind));
 }
 
-/// Prints the result of plan() as tables of parameters, FLOPs, time, memory and traffic.
-void print_plan(const json& plan, const Settings& settings) {
-  const json& parameters = plan["parameters"];
-  const json& flops = plan["flops"];
-  const json& memory = plan["memory"];
-  const json& traffic = plan["traffic"];
-  const int64_t iterations = integer(plan, "iterations");
-  const int64_t workers = integer(plan, "workers");
-  print_stdout("{}, {} worker{}, batch size {}, {} iterations\n", plan.value("algorithm", ""), workers,
-               workers == 1 ? "" : "s", integer(plan, "batch"), format_count(iterations));
-
+/// Prints a table of each network's parameters, and the FLOPs of its forward pass.
+void print_planned_networks(const json& parameters, const json& flops) {
   print_stdout("\n{:<28}{:>14}{:>14}{:>22}\n", "network", "parameters", "float32", "forward, per sample");
   std::vector<std::string> names{"generator", "embedding", "discriminator"};
   for (const auto& [name, count] : parameters.items())
@@ -65,16 +56,9 @@ void print_plan(const json& plan, const Settings& settings) {
                  format_bytes(4.0 * static_cast<double>(count)),
                  flops.contains(name) ? format_flops(static_cast<double>(integer(flops, name))) : "");
   }
-  if (const int64_t per_iteration = integer(flops, "per_iteration"))
-    print_stdout("\ncompute                     {} per iteration, {} in total\n",
-                 format_flops(static_cast<double>(per_iteration)),
-                 format_flops(static_cast<double>(per_iteration) * static_cast<double>(iterations)));
+}
 
-  print_stdout("training time               about {} on this machine\n",
-               format_duration(training_seconds(plan, settings)));
-  print_stdout("simulated time              {} on the machines and links of the sim.* keys\n",
-               format_duration(plan["seconds_simulated"].get<double>()));
-
+void print_planned_memory(const json& memory) {
   print_stdout("\nmemory\n");
   const std::map<std::string, std::string> titles{
       {"moments", "optimizer state"}, {"cudnn", "cuDNN, at most"}, {"streamed", "streamed from the host"}};
@@ -83,7 +67,10 @@ void print_plan(const json& plan, const Settings& settings) {
     if (memory.contains(name))
       print_stdout("  {:<26}{:>14}\n", titles.contains(name) ? titles.at(name) : name,
                    format_bytes(static_cast<double>(integer(memory, name))));
+}
 
+/// Prints the traffic of an iteration, that of an iteration with a model exchange if it differs, and the totals.
+void print_planned_traffic(const json& traffic) {
   const auto exchange_adds_nothing = [&](const std::string& role) {
     return traffic[role].value("per_iteration", json()) == traffic[role].value("per_exchange", json());
   };
@@ -96,6 +83,25 @@ void print_plan(const json& plan, const Settings& settings) {
     print_stdout("  {:<26}{:>14}{:>17}{:>22}\n", kind, format_bytes(static_cast<double>(integer(total, "bytes"))),
                  format_count(integer(total, "messages")), format_count(integer(total, "bytes")));
   if (traffic["total"].empty()) print_stdout("  none\n");
+}
+
+/// Prints the result of plan() as tables of parameters, FLOPs, time, memory and traffic.
+void print_plan(const json& plan, const Settings& settings) {
+  const int64_t iterations = integer(plan, "iterations");
+  const int64_t workers = integer(plan, "workers");
+  print_stdout("{}, {} worker{}, batch size {}, {} iterations\n", plan.value("algorithm", ""), workers,
+               workers == 1 ? "" : "s", integer(plan, "batch"), format_count(iterations));
+  print_planned_networks(plan["parameters"], plan["flops"]);
+  if (const int64_t per_iteration = integer(plan["flops"], "per_iteration"))
+    print_stdout("\ncompute                     {} per iteration, {} in total\n",
+                 format_flops(static_cast<double>(per_iteration)),
+                 format_flops(static_cast<double>(per_iteration) * static_cast<double>(iterations)));
+  print_stdout("training time               about {} on this machine\n",
+               format_duration(training_seconds(plan, settings)));
+  print_stdout("simulated time              {} on the machines and links of the sim.* keys\n",
+               format_duration(plan["seconds_simulated"].get<double>()));
+  print_planned_memory(plan["memory"]);
+  print_planned_traffic(plan["traffic"]);
   if (plan.contains("estimated"))
     print_stdout("\nTotals are extrapolated, because the run is too long to trace in full.\n");
 }

@@ -64,23 +64,29 @@ extern "C" void on_signal(int signal) {
   [[maybe_unused]] const ssize_t written = write(STDERR_FILENO, message, sizeof(message) - 1);
 }
 
+/// Returns once training has made no progress for `timeout`. Does not return after training has ended.
+void wait_until_stalled(std::chrono::milliseconds timeout) {
+  using namespace std::chrono_literals;
+  int64_t last_progress = terminal().progress;
+  for (auto stalled_for = 0ms; stalled_for < timeout; stalled_for += 50ms) {
+    std::this_thread::sleep_for(50ms);
+    const int64_t progress = terminal().progress;
+    const bool has_training_ended = progress < 0;
+    if (has_training_ended || progress != last_progress) {
+      last_progress = progress;
+      stalled_for = 0ms;
+    }
+  }
+}
+
 /// Watchdog thread: waits for a stop request, then aborts all ranks unless the run stops in time. No cleanup is needed,
 /// because a run can be killed at any moment and resumed from its last checkpoint.
+/// `print_result` prints the result of that checkpoint, and returns false if there is none.
 void enforce_stop_timeout(const std::string& resume_hint, const std::function<bool()>& print_result) {
   using namespace std::chrono_literals;
   while (!terminal().stop) std::this_thread::sleep_for(50ms);
   // Other ranks wait longer, so that rank 0 aborts them if it also received the signal.
-  const auto timeout = is_logging_rank() ? kStopTimeout : kStopTimeout + 500ms;
-  int64_t last_progress = terminal().progress;
-  for (auto waited = 0ms; waited < timeout; waited += 50ms) {
-    std::this_thread::sleep_for(50ms);
-    // Restart the timeout while training advances, or once it has ended, which a negative counter indicates.
-    const int64_t progress = terminal().progress;
-    if (progress < 0 || progress != last_progress) {
-      last_progress = progress;
-      waited = 0ms;
-    }
-  }
+  wait_until_stalled(is_logging_rank() ? kStopTimeout : kStopTimeout + 500ms);
   int exit_code = static_cast<int>(ErrorCode::kRun);
   std::string state = "there is no checkpoint yet";
   try {

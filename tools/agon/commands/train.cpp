@@ -22,17 +22,26 @@ std::shared_ptr<bool> add_training_options(CLI::App& command, TrainArguments& ar
   return as_json;
 }
 
+namespace {
+
+/// Ends the output of a run that has not stopped in time after a signal. With `prints_json`, prints the file `summary`
+/// of its last checkpoint. Returns false if there is no checkpoint yet.
+bool print_checkpoint_summary(const std::string& summary, bool prints_json) {
+  if (!std::filesystem::exists(summary)) return false;
+  if (prints_json) print_stdout("{}\n", json_text(parse_json(read_text(summary))));
+  if (std::fflush(stdout) != 0) fail(ErrorCode::kRun, "cannot write to stdout: {}", std::strerror(errno));
+  return true;
+}
+
+}  // namespace
+
 void run_training(const TrainArguments& arguments, bool as_json, const std::function<TrainResult()>& run) {
   if (arguments.quiet) hide_read_progress();
   const bool prints_json = as_json && terminal().processes->rank() == 0;
   terminal().on_waiting = reset_stop_handlers;
-  // If the run does not stop in time after a signal, the inner callback prints the summary of its last checkpoint.
   terminal().on_stoppable = [prints_json](const std::string& folder) {
     install_stop_handlers(terminal().resume_hint(folder), [prints_json, summary = Folder(folder) / "summary.json"] {
-      if (!std::filesystem::exists(summary)) return false;
-      if (prints_json) print_stdout("{}\n", json_text(parse_json(read_text(summary))));
-      if (std::fflush(stdout) != 0) fail(ErrorCode::kRun, "cannot write to stdout: {}", std::strerror(errno));
-      return true;
+      return print_checkpoint_summary(summary, prints_json);
     });
   };
   const TrainResult result = run();

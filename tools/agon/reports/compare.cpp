@@ -37,37 +37,44 @@ struct ComparedRun {
   int64_t seed() const { return settings["run"].value("seed", int64_t{1}); }
 };
 
+/// Returns what agon compare shows of the run in the folder `path`, whose files are in `record`.
+ComparedRun compared_run(const std::string& path, const RunRecord& record) {
+  const bool failed = !record.failure.empty();
+  const json summary = record.summary ? *record.summary : json::object();
+  ComparedRun run{.label = path,
+                  .settings = recorded_settings(path),
+                  .summary = summary,
+                  .averaged = failed ? json() : with_mean_scores(summary, record.metrics)};
+  // Show changes of the settings during the run as the extra key run.changes.
+  for (const json& line : record.metrics)
+    if (line.value("kind", "") == "settings")
+      run.settings["run"]["changes"].push_back(
+          fmt::format("{}: {}", json_text(line["iteration"]), line.value("event", "")));
+  if (run.summary.contains("scores")) run.summary["scores"] = scores_of_result(run.summary["scores"]);
+  return run;
+}
+
 /// Reads the runs that have results or have failed. Skips other folders with a message, since a glob may match them.
 std::vector<ComparedRun> read_compared(const std::vector<std::string>& paths) {
-  const auto has_ended = [](const std::string& path) {
-    return !fs::exists(path) || Folder(path).has("summary.json") || Folder(path).has("failure.txt");
+  // A path that does not exist is not skipped, so that read_record() reports it.
+  const auto is_skipped = [](const std::string& path) {
+    return fs::exists(path) && !Folder(path).has("summary.json") && !Folder(path).has("failure.txt");
   };
-  if (std::ranges::none_of(paths, has_ended)) {
+  if (std::ranges::all_of(paths, is_skipped)) {
     read_record(paths.front());  // Throws if this is not a run folder.
     fail(ErrorCode::kData, "{} has no summary.json: the run has not finished yet", paths.front());
   }
   std::vector<ComparedRun> runs;
   std::vector<json> scores;
   for (const std::string& path : paths) {
-    if (!has_ended(path)) {
+    if (is_skipped(path)) {
       print_stderr("skipping {}: it has no summary.json, so it is not a run or has not finished\n", path);
       continue;
     }
     const RunRecord record = read_record(path);
-    const bool failed = !record.failure.empty();
+    runs.push_back(compared_run(path, record));
     const json summary = record.summary ? *record.summary : json::object();
-    runs.push_back({.label = path,
-                    .settings = recorded_settings(path),
-                    .summary = summary,
-                    .averaged = failed ? json() : with_mean_scores(summary, record.metrics)});
-    // Show changes of the settings during the run as the extra key run.changes.
-    for (const json& line : record.metrics)
-      if (line.value("kind", "") == "settings")
-        runs.back().settings["run"]["changes"].push_back(
-            fmt::format("{}: {}", json_text(line["iteration"]), line.value("event", "")));
-    if (json& shown = runs.back().summary; shown.contains("scores"))
-      shown["scores"] = scores_of_result(shown["scores"]);
-    if (failed)
+    if (!record.failure.empty())
       print_stderr("{} failed: {}\n", path, record.failure);
     else if (runs.back().interrupted())
       print_stderr("{} is unfinished: showing its results at iteration {}, which are excluded from means\n", path,
@@ -99,9 +106,12 @@ std::vector<std::string> score_names(const std::vector<ComparedRun>& runs) {
   return names;
 }
 
-/// Returns the rows of the result table: a name, and one value per run (null if the run lacks it).
-std::vector<std::pair<std::string, std::vector<json>>> results(const std::vector<ComparedRun>& runs) {
-  std::vector<std::pair<std::string, std::vector<json>>> rows;
+/// Holds the rows of the result table: a name, and one value per run (null if the run lacks it).
+using ComparedResults = std::vector<std::pair<std::string, std::vector<json>>>;
+
+/// Returns the scores, the speed, the costs and the weights' hash of each run.
+ComparedResults compared_results(const std::vector<ComparedRun>& runs) {
+  ComparedResults rows;
   const auto add = [&](const std::string& name, const auto& value_of) {
     rows.emplace_back(name, std::vector<json>{});
     for (const ComparedRun& run : runs) rows.back().second.push_back(value_of(run.summary));
@@ -189,13 +199,14 @@ RunGrouping group_runs(const std::vector<ComparedRun>& runs, const KeyValues& di
   std::vector<std::vector<std::string>> points(runs.size());
   std::vector<std::string> keys;
   const auto count_distinct = [](const auto& list) { return std::set(list.begin(), list.end()).size(); };
-  const auto all_distinct = [&] {
+  const auto tells_all_runs_apart = [&] {
     std::set<std::pair<std::vector<std::string>, int64_t>> seen;
     for (size_t i = 0; i < runs.size(); ++i) seen.emplace(points[i], runs[i].seed());
     return seen.size() == runs.size();
   };
   for (const auto& [key, row] : differing) {
-    if (!affects_results(key) && all_distinct()) break;
+    // The keys that do not affect results come last, and serve only to separate runs that have the same seed.
+    if (!affects_results(key) && tells_all_runs_apart()) break;
     auto finer = points;
     for (size_t i = 0; i < runs.size(); ++i) finer[i].push_back(row[i]);
     const bool splits_a_point = count_distinct(finer) > count_distinct(points);
@@ -235,62 +246,83 @@ std::pair<Sweep, std::vector<json>> as_sweep(const std::vector<ComparedRun>& com
   return {std::move(sweep), std::move(summaries)};
 }
 
-/// Prints the differing settings and the results of the runs in `paths`, as a table or as JSON. If `out` is not empty,
-/// also writes statistics over seeds to OUT.html, OUT.csv and OUT.tex.
-void compare(const std::vector<std::string>& paths, bool as_json, std::string out) {
+/// Returns the value of --out without the extension of a result file. Throws Error(kUsage) if it is a folder.
+std::string comparison_stem(const std::string& out) {
   const fs::path file(out);
   if (file.extension() == ".html" || file.extension() == ".csv" || file.extension() == ".tex")
-    out = fs::path(file).replace_extension().string();
-  else if (!out.empty() && (out.ends_with('/') || fs::is_directory(out)))
+    return fs::path(file).replace_extension().string();
+  if (!out.empty() && (out.ends_with('/') || fs::is_directory(out)))
     fail(ErrorCode::kUsage, "--out is the folder {}, expected a file name without extension, such as {}", out,
          (file / "table").string());
+  return out;
+}
+
+/// Writes statistics over the seeds of `runs` to STEM.html, STEM.csv and STEM.tex. Leaves out unfinished runs.
+void write_seed_statistics(const std::string& stem, std::vector<ComparedRun> runs) {
+  check_results_path(stem, terminal());
+  std::erase_if(runs, std::mem_fn(&ComparedRun::interrupted));
+  if (std::ranges::all_of(runs, &ComparedRun::failed))
+    fail(ErrorCode::kData, "--out needs at least one finished run, but all are unfinished or failed");
+  const auto [sweep, summaries] = as_sweep(runs);
+  write_results(stem, sweep, sweep_points(sweep, summaries));
+  print_stderr("wrote {}.html, .csv and .tex\n", stem);
+}
+
+/// Returns the comparison as a list with an object for each run.
+json comparison_json(const std::vector<ComparedRun>& runs, const KeyValues& differing, const ComparedResults& results) {
+  json list = json::array();
+  for (size_t i = 0; i < runs.size(); ++i) {
+    list.push_back(
+        {{"run", runs[i].label}, {"settings", json::object()}, {"traffic", runs[i].summary.value("traffic", json())}});
+    for (const auto& [key, values] : differing) list.back()["settings"][key] = setting(runs[i], key);
+    for (const auto& [name, values] : results) list.back()[name] = values[i];
+  }
+  return list;
+}
+
+/// Returns true if some of a key's `values` are too long for a table, and different ones still differ when shortened.
+bool should_elide(const std::vector<std::string>& values) {
+  std::set<std::string> full;
+  std::set<std::string> elided;
+  for (const std::string& value : values) {
+    full.insert(value);
+    elided.insert(elide_middle(value));
+  }
+  const bool has_long_value = std::ranges::any_of(values, [](const std::string& value) { return value.size() > 60; });
+  return has_long_value && elided.size() == full.size();
+}
+
+/// Returns the comparison as a text table with a column for each run.
+std::string comparison_table(const std::vector<ComparedRun>& runs, const KeyValues& differing,
+                             const ComparedResults& results) {
+  std::vector<std::vector<std::string>> rows{{""}};
+  for (const ComparedRun& run : runs) rows[0].push_back(run.label);
+  for (const auto& [key, values] : differing) {
+    rows.push_back({key});
+    const bool elides = should_elide(values);
+    for (const std::string& value : values) rows.back().push_back(elides ? elide_middle(value) : value);
+  }
+  for (const auto& [name, values] : results) {
+    rows.push_back({name});
+    for (const json& value : values) rows.back().push_back(format_result(name, value));
+  }
+  return format_table(rows);
+}
+
+/// Prints the differing settings and the results of the runs in `paths`, as a table or as JSON. If `out` is not empty,
+/// also writes statistics over seeds to OUT.html, OUT.csv and OUT.tex.
+void compare(const std::vector<std::string>& paths, bool as_json, const std::string& out) {
+  const std::string stem = comparison_stem(out);
   const std::vector<ComparedRun> runs = read_compared(paths);
   std::vector<json> settings;
   for (const ComparedRun& run : runs) settings.push_back(run.settings);
-  const auto differing = differing_settings(settings);
-  const auto values = results(runs);
-  if (!out.empty()) {
-    check_results_path(out, terminal());
-    std::vector<ComparedRun> ended = runs;
-    std::erase_if(ended, std::mem_fn(&ComparedRun::interrupted));
-    if (std::ranges::all_of(ended, &ComparedRun::failed))
-      fail(ErrorCode::kData, "--out needs at least one finished run, but all are unfinished or failed");
-    const auto [sweep, summaries] = as_sweep(ended);
-    write_results(out, sweep, sweep_points(sweep, summaries));
-    print_stderr("wrote {}.html, .csv and .tex\n", out);
-  }
-  if (as_json) {
-    json list = json::array();
-    for (size_t i = 0; i < runs.size(); ++i) {
-      list.push_back({{"run", runs[i].label},
-                      {"settings", json::object()},
-                      {"traffic", runs[i].summary.value("traffic", json())}});
-      for (const auto& [key, row] : differing) list.back()["settings"][key] = setting(runs[i], key);
-      for (const auto& [name, row] : values) list.back()[name] = row[i];
-    }
-    print_stdout("{}\n", json_text(list));
-    return;
-  }
-  std::vector<std::vector<std::string>> rows{{""}};
-  for (const ComparedRun& run : runs) rows[0].push_back(run.label);
-  for (const auto& [key, row] : differing) {
-    rows.push_back({key});
-    // Shorten long values, unless different values would then look the same.
-    std::set<std::string> full_values;
-    std::set<std::string> elided_values;
-    for (const std::string& value : row) {
-      full_values.insert(value);
-      elided_values.insert(elide_middle(value));
-    }
-    const bool are_short = std::ranges::all_of(row, [](const auto& value) { return value.size() <= 60; });
-    const bool shows_in_full = are_short || full_values.size() > elided_values.size();
-    for (const std::string& value : row) rows.back().push_back(shows_in_full ? value : elide_middle(value));
-  }
-  for (const auto& [name, row] : values) {
-    rows.push_back({name});
-    for (const json& value : row) rows.back().push_back(format_result(name, value));
-  }
-  print_stdout("{}", format_table(rows));
+  const KeyValues differing = differing_settings(settings);
+  const ComparedResults results = compared_results(runs);
+  if (!stem.empty()) write_seed_statistics(stem, runs);
+  if (as_json)
+    print_stdout("{}\n", json_text(comparison_json(runs, differing, results)));
+  else
+    print_stdout("{}", comparison_table(runs, differing, results));
 }
 
 void add_compare(CLI::App& program) {

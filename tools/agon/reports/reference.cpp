@@ -198,15 +198,19 @@ std::string argument_name(const CLI::Option& option) {
   return fmt::format("{}", fmt::join(spellings, " or "));
 }
 
-/// Documents a command, called `path` ("agon data"), and then its visible subcommands.
-std::string command_section(const CLI::App& command, const std::string& path) {
-  const auto subcommands = command.get_subcommands([](const CLI::App* app) { return !app->get_group().empty(); });
+/// Returns the options of `command` without --help and the hidden ones, which have no group.
+std::vector<const CLI::Option*> documented_options(const CLI::App& command) {
+  std::vector<const CLI::Option*> options;
+  for (const CLI::Option* option : command.get_options())
+    if (option != command.get_help_ptr() && !option->get_group().empty()) options.push_back(option);
+  return options;
+}
+
+/// Returns a line such as "agon export RUN --out FILE [OPTIONS]".
+std::string usage_line(const CLI::App& command, const std::string& path) {
   std::string usage = path;
-  std::vector<Cells> arguments;
   bool has_optional_flags = false;
-  bool reads_data = false;
-  for (const CLI::Option* option : command.get_options()) {
-    if (option == command.get_help_ptr() || option->get_group().empty()) continue;
+  for (const CLI::Option* option : documented_options(command)) {
     const std::string name = option->get_name(/*positional=*/option->get_positional());
     if (option->get_positional())
       usage += option->get_required() ? " " + name : " [" + name + "]";
@@ -214,20 +218,32 @@ std::string command_section(const CLI::App& command, const std::string& path) {
       usage += " " + name + " " + option->get_type_name();
     else
       has_optional_flags = true;
+  }
+  return has_optional_flags ? usage + " [OPTIONS]" : usage;
+}
+
+std::string argument_table(const CLI::App& command, const std::string& path) {
+  std::vector<Cells> rows;
+  bool links_to_reading_flags = false;
+  for (const CLI::Option* option : documented_options(command)) {
     // Many commands share the reading flags, so only `agon data convert` lists them, and the others link to it.
     if (option->get_group() == kReadingGroup && path != "agon data convert") {
-      reads_data = true;
+      links_to_reading_flags = true;
       continue;
     }
-    arguments.push_back({argument_name(*option), stability(is_stable_argument(path, *option)),
-                         sentence(option->get_description()) + (option->get_required() ? " Required." : "")});
+    rows.push_back({argument_name(*option), stability(is_stable_argument(path, *option)),
+                    sentence(option->get_description()) + (option->get_required() ? " Required." : "")});
   }
-  if (reads_data)
-    arguments.push_back({"reading flags", find_stable_command(path) ? "as listed there" : stability(false),
-                         "Those of [`agon data convert`](#agon-data-convert) that are `data.*` keys."});
-  if (has_optional_flags) usage += " [OPTIONS]";
-  if (!subcommands.empty()) usage += " COMMAND";
+  if (links_to_reading_flags)
+    rows.push_back({"reading flags", find_stable_command(path) ? "as listed there" : stability(false),
+                    "Those of [`agon data convert`](#agon-data-convert) that are `data.*` keys."});
+  return table({"Argument", "Status", "Description"}, rows);
+}
 
+/// Documents a command, called `path` ("agon data"), and then its visible subcommands.
+std::string command_section(const CLI::App& command, const std::string& path) {
+  const auto subcommands = command.get_subcommands([](const CLI::App* app) { return !app->get_group().empty(); });
+  const std::string usage = usage_line(command, path) + (subcommands.empty() ? "" : " COMMAND");
   std::vector<Cells> index;
   std::string sections;
   for (const CLI::App* subcommand : subcommands) {
@@ -243,7 +259,7 @@ std::string command_section(const CLI::App& command, const std::string& path) {
                                  ? "This command is " + stability(find_stable_command(path) != nullptr) + ".\n\n"
                                  : kStabilityNote;
   return fmt::format("{}\n\n{}```text\n{}\n```\n\n", sentence(command.get_description()), status, usage) +
-         table({"Command", "Status", "Description"}, index) + table({"Argument", "Status", "Description"}, arguments) +
+         table({"Command", "Status", "Description"}, index) + argument_table(command, path) +
          footer_text(command.get_footer()) + sections;
 }
 

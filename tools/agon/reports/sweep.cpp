@@ -57,7 +57,7 @@ Sweep open_sweep(const std::string& name, const std::vector<std::string>& sets) 
   return sweep;
 }
 
-void check_runs(const Sweep& sweep, const std::vector<std::string>& names) {
+void check_run_names(const Sweep& sweep, const std::vector<std::string>& names) {
   for (const std::string& name : names)
     if (std::ranges::find(sweep.runs, name, &SweepRun::name) == sweep.runs.end())
       fail(ErrorCode::kUsage, "{} has no run {}; --plan lists them", sweep.origin, name);
@@ -148,6 +148,7 @@ struct SweptRun {
   bool selected = true;  ///< False if --only excludes the run; existing results are still reported.
   std::optional<json> summary = {};
   std::optional<std::string> failure = {};
+  bool interrupted = false;  ///< A signal has stopped its training.
 
   bool is_pending() const { return selected && !summary && !failure; }
 };
@@ -158,6 +159,22 @@ void load_previous_result(SweptRun& swept, bool retry) try {
   if (!swept.summary && !retry) swept.failure = failure_of(swept.folder);
 } catch (const Error&) {
   if (swept.selected) throw;
+}
+
+/// Trains or resumes one run, and stores the outcome in `swept`.
+void train_swept_run(SweptRun& swept, SharedData& data, bool quiet) {
+  fs::remove(failure_file(swept.folder));
+  const bool resumes = folder_state(swept.folder) == FolderState::kUnfinished;
+  const DataSource& source = data.of(swept.settings);
+  // auto_config() only has world.workers left to fill in, which follows from the sites.
+  const PreparedRun run{.folder = swept.folder,
+                        .settings = auto_config(swept.settings, shape_of(source)),
+                        .resumes = resumes,
+                        .quiet = quiet};
+  run.check_folder();
+  swept.interrupted = train_into(run, source, terminal()).interrupted;
+  swept.summary = read_summary(swept.folder);
+  if (!swept.interrupted) fs::remove_all(checkpoint_folder(swept.folder));  // Save disk space.
 }
 
 /// Trains all pending runs, and continues after a run fails. Returns false if a signal interrupted the sweep.
@@ -172,23 +189,8 @@ bool train_all(const Sweep& sweep, std::vector<SweptRun>& runs, SharedData& data
       remark = ", failed earlier";
     if (!quiet) print_stderr("run {} of {}: {}{}\n", i + 1, runs.size(), swept.run.name, remark);
     if (!swept.is_pending()) continue;
-    bool interrupted = false;
     try {
-      with_run_context(sweep, swept.run, [&] {
-        fs::remove(failure_file(swept.folder));
-        const bool resumes = folder_state(swept.folder) == FolderState::kUnfinished;
-        const DataSource& source = data.of(swept.settings);
-        // auto_config() only has world.workers left to fill in, which follows from the sites.
-        const PreparedRun run{.folder = swept.folder,
-                              .settings = auto_config(swept.settings, shape_of(source)),
-                              .resumes = resumes,
-                              .quiet = quiet};
-        run.check_folder();
-        const Summary result = train_into(run, source, terminal());
-        interrupted = result.interrupted;
-        swept.summary = read_summary(swept.folder);
-        if (!interrupted) fs::remove_all(checkpoint_folder(swept.folder));  // Save disk space.
-      });
+      with_run_context(sweep, swept.run, [&] { train_swept_run(swept, data, quiet); });
     } catch (const DiskFull&) {  // The run is not to blame.
       throw;
     } catch (const Error& error) {
@@ -197,7 +199,7 @@ bool train_all(const Sweep& sweep, std::vector<SweptRun>& runs, SharedData& data
       record_failure(swept.folder, *swept.failure);
       if (!quiet) print_stderr("{}\n", *swept.failure);
     }
-    if (interrupted) return false;
+    if (swept.interrupted) return false;
   }
   return true;
 }
@@ -259,18 +261,47 @@ void print_plan(const std::vector<SweptRun>& runs, bool as_json) {
     print_stderr("about {} of training on this machine\n", format_duration(seconds));
 }
 
+/// Throws Error(kUsage) if several processes would train the same runs. A launcher such as srun may start several
+/// sweeps, if each one chooses its own runs with --only.
+void check_sweep_runs_alone(const SweepArguments& arguments) {
+  const auto env_number = [](const char* name) { return std::atoi(env_var(name).c_str()); };
+  const bool is_further_task = env_number("RANK") > 0 || env_number("SLURM_PROCID") > 0;
+  if (terminal().processes->size() > 1 || (is_further_task && arguments.only.empty()))
+    fail(ErrorCode::kUsage,
+         "a sweep runs in one process; to use several machines, start one sweep on each with --only RUN");
+}
+
+/// Resolves the settings of `run`, and loads its earlier result. `sets` are the user's own overrides.
+SweptRun prepare_swept_run(const SweepRun& run, const SweepArguments& arguments, const std::vector<std::string>& sets) {
+  const SettingsSource source = settings_source(run.preset);
+  SweptRun swept{.run = run,
+                 .folder = Folder(arguments.out) / run.name,
+                 .settings = resolve_upgraded(source.text, source.origin, run.assignments, "the sweep"),
+                 .selected = arguments.only.empty() || std::ranges::count(arguments.only, run.name) > 0};
+  // Only the user's own --set may allow downloads or file access, because a sweep file is untrusted.
+  download_assigned_models(swept.settings, sets);
+  if (const std::vector<DataRight> rights = ungranted_rights(swept.settings, sets); !rights.empty())
+    fail(ErrorCode::kUsage,
+         "only you can let it read files outside the dataset's folder; if you trust it, add --set {}",
+         shell_quote(rights.front().assignment));
+  locate_data(swept.settings);
+  if (needs_auto_config(swept.settings)) {
+    if (config_of(swept.settings).run.minutes > 0)
+      fail(ErrorCode::kUsage, "run.minutes would give the runs of a sweep unequal budgets; set run.tflop instead");
+    swept.settings = auto_config(swept.settings, data_shape(swept.settings));
+  }
+  if (!arguments.plan) load_previous_result(swept, arguments.retry);
+  return swept;
+}
+
 /// Implements `agon sweep`: validates all runs, trains those that have not ended yet, and reports the results.
 // NOLINTNEXTLINE(performance-unnecessary-value-param): the copy gets the default of --out
 void sweep(SweepArguments arguments) {
-  const auto env_number = [](const char* name) { return std::atoi(env_var(name).c_str()); };
-  if (terminal().processes->size() > 1 ||
-      (arguments.only.empty() && (env_number("RANK") > 0 || env_number("SLURM_PROCID") > 0)))
-    fail(ErrorCode::kUsage,
-         "a sweep runs in one process; to use several machines, start one sweep on each with --only RUN");
+  check_sweep_runs_alone(arguments);
   std::vector<std::string> sets = arguments.assignments;
   if (!arguments.data.empty()) sets.push_back("data.path=" + arguments.data);
   const Sweep sweep = open_sweep(arguments.source, sets);
-  check_runs(sweep, arguments.only);
+  check_run_names(sweep, arguments.only);
   if (arguments.out.empty()) arguments.out = "runs/" + sweep.name;
   for (const char* file : {"sweep.csv", "sweep.tex", "sweep.html"}) Folder(arguments.out).has(file);  // Refuses links.
   check_results_path(arguments.out + "/sweep", terminal());
@@ -278,36 +309,18 @@ void sweep(SweepArguments arguments) {
   // Validate all runs before training the first one.
   std::vector<SweptRun> runs;
   for (const SweepRun& run : sweep.runs)
-    with_run_context(sweep, run, [&] {
-      const SettingsSource source = settings_source(run.preset);
-      SweptRun swept{.run = run,
-                     .folder = Folder(arguments.out) / run.name,
-                     .settings = resolve_upgraded(source.text, source.origin, run.assignments, "the sweep"),
-                     .selected = arguments.only.empty() || std::ranges::count(arguments.only, run.name) > 0};
-      // Only the user's own --set may allow downloads or file access, because a sweep file is untrusted.
-      download_assigned_models(swept.settings, sets);
-      if (const std::vector<DataRight> rights = ungranted_rights(swept.settings, sets); !rights.empty())
-        fail(ErrorCode::kUsage,
-             "only you can let it read files outside the dataset's folder; if you trust it, add --set {}",
-             shell_quote(rights.front().assignment));
-      locate_data(swept.settings);
-      if (needs_auto_config(swept.settings)) {
-        if (config_of(swept.settings).run.minutes > 0)
-          fail(ErrorCode::kUsage, "run.minutes would give the runs of a sweep unequal budgets; set run.tflop instead");
-        swept.settings = auto_config(swept.settings, data_shape(swept.settings));
-      }
-      if (!arguments.plan) load_previous_result(swept, arguments.retry);
-      runs.push_back(std::move(swept));
-    });
+    with_run_context(sweep, run, [&] { runs.push_back(prepare_swept_run(run, arguments, sets)); });
   SharedData data;
   for (const SweptRun& swept : runs)
     if (swept.is_pending())
       with_run_context(sweep, swept.run, [&] { check_run(swept.settings, data, arguments.plan); });
   if (arguments.plan) return print_plan(runs, arguments.json);
   install_stop_handlers(kResumeHint, [] { return true; });  // Finished runs remain valid.
-  if (train_all(sweep, runs, data, arguments.quiet)) return report_results(sweep, runs, arguments);
-  print_stderr("interrupted, checkpoint saved; {}\n", kResumeHint);
-  throw CLI::RuntimeError(stopped_exit_code());
+  if (!train_all(sweep, runs, data, arguments.quiet)) {
+    print_stderr("interrupted, checkpoint saved; {}\n", kResumeHint);
+    throw CLI::RuntimeError(stopped_exit_code());
+  }
+  report_results(sweep, runs, arguments);
 }
 
 void add_sweep(CLI::App& program) {

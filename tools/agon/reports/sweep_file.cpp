@@ -198,6 +198,25 @@ Pairs grid_point(const Pairs& grid, size_t index) {
   return point;
 }
 
+/// Returns the run at a grid `point`, still without a name and a seed. `common` holds the assignments of [set], and
+/// `for_base` those of [set_for]. The key "base" of the point, if it has one, replaces `default_base`.
+SweepRun run_at_point(const Pairs& point, const std::string& default_base, const std::vector<std::string>& common,
+                      const std::map<std::string, std::vector<std::string>>& for_base) {
+  SweepRun run{.name = {}, .preset = default_base, .assignments = common, .at = point};
+  std::vector<std::string> grid_assignments;
+  for (const auto& [key, value] : point) {
+    if (key == "base")
+      run.preset = value.get<std::string>();
+    else
+      grid_assignments.push_back(key + "=" + assignment_value(value));
+  }
+  // Later assignments win: [set], then [set_for.BASE], then the grid point.
+  if (const auto overrides = for_base.find(run.preset); overrides != for_base.end())
+    append(run.assignments, overrides->second);
+  append(run.assignments, grid_assignments);
+  return run;
+}
+
 /// Returns how the folder names of the runs at `point` begin, such as "skew-50_kappa-1_".
 std::string point_prefix(const Pairs& point) {
   std::string prefix;
@@ -229,20 +248,10 @@ Sweep read_sweep(const std::string& toml, const std::string& origin, const std::
     common.push_back(key + "=" + assignment_value(value));
   const auto for_base = read_set_for(file, bases, origin);
   std::set<std::string> names;
-  for (size_t index = 0; index < run_count / seeds.size(); ++index) {
-    SweepRun run{.name = {}, .preset = bases.front(), .assignments = common, .at = grid_point(grid, index)};
-    std::vector<std::string> grid_assignments;
-    for (const auto& [key, value] : run.at) {
-      if (key == "base")
-        run.preset = value.get<std::string>();
-      else
-        grid_assignments.push_back(key + "=" + assignment_value(value));
-    }
-    // Later assignments win: [set], then [set_for.BASE], then the grid point, then --set.
-    if (const auto overrides = for_base.find(run.preset); overrides != for_base.end())
-      append(run.assignments, overrides->second);
-    append(run.assignments, grid_assignments);
-    append(run.assignments, sets);
+  const size_t point_count = run_count / seeds.size();
+  for (size_t index = 0; index < point_count; ++index) {
+    SweepRun run = run_at_point(grid_point(grid, index), bases.front(), common, for_base);
+    append(run.assignments, sets);  // Last, so that --set wins.
     const std::string prefix = point_prefix(run.at);
     for (const int64_t seed : seeds) {
       run.seed = seed;

@@ -71,6 +71,7 @@ std::vector<std::string> lines_of(const Sweep& sweep, const std::vector<SweepPoi
 }
 
 constexpr double kSignificanceLevel = 0.05;
+constexpr size_t kMinSeedsToCompare = 3;
 
 /// Returns the two-sided p-value of Student's t-test for a zero mean.
 std::optional<double> t_test_p_value(const std::vector<double>& differences) {
@@ -131,8 +132,8 @@ std::map<std::string, const SweepPoint*> best_by(const ScoreKind& score, const s
   std::map<std::string, size_t> min_seeds;
   for (const SweepPoint& point : points)
     if (const SweepPoint::Value* value = point.find(score.key)) {
-      size_t& seeds = min_seeds[point.eval_group];
-      seeds = std::clamp<size_t>(value->by_seed.size(), std::max<size_t>(seeds, 1), 3);
+      const size_t capped_seeds = std::clamp<size_t>(value->by_seed.size(), 1, kMinSeedsToCompare);
+      min_seeds[point.eval_group] = std::max(min_seeds[point.eval_group], capped_seeds);
     }
   std::map<std::string, const SweepPoint*> best_of_group;
   for (const SweepPoint& point : points) {
@@ -158,6 +159,14 @@ std::vector<std::pair<ScoreKind, const SweepPoint*>> best_points(const std::vect
   return list;
 }
 
+/// Returns a - b for each seed that both have.
+std::vector<double> paired_differences(const SweepPoint::Value& a, const SweepPoint::Value& b) {
+  std::vector<double> differences;
+  for (const auto& [seed, value] : a.by_seed)
+    if (const auto other = b.by_seed.find(seed); other != b.by_seed.end()) differences.push_back(value - other->second);
+  return differences;
+}
+
 /// Computes each point's p-value against the best point of its evaluation group.
 void test_against_best(const ScoreKind& score, std::vector<SweepPoint>& points) {
   const auto best_of = best_by(score, points);
@@ -166,12 +175,8 @@ void test_against_best(const ScoreKind& score, std::vector<SweepPoint>& points) 
       if (value.name != score.key) continue;
       const auto best = best_of.find(point.eval_group);
       if (best == best_of.end() || &point == best->second) continue;
-      const std::map<int64_t, double>& best_by_seed = best->second->find(score.key)->by_seed;
-      std::vector<double> differences;
-      for (const auto& [seed, point_score] : value.by_seed)
-        if (const auto other = best_by_seed.find(seed); other != best_by_seed.end())
-          differences.push_back(point_score - other->second);
-      if (differences.size() < 3) continue;
+      const std::vector<double> differences = paired_differences(value, *best->second->find(score.key));
+      if (differences.size() < kMinSeedsToCompare) continue;
       const double difference = mean_of(differences);
       // On the common seeds alone, this point may beat the best one. The p-value would then mislead.
       const bool is_no_better = score.higher_is_better ? difference <= 0 : difference >= 0;
@@ -258,6 +263,68 @@ std::string describe_comparison(const ScoreKind& score, const SweepPoint& best, 
                      seeds, t_test_verdict(found), untested);
 }
 
+/// Collects the runs of one grid point.
+struct PointRuns {
+  SweepPoint point;                                              ///< still without its values
+  std::map<std::string, std::map<int64_t, double>> values = {};  ///< by name and seed
+  SetupBySeed setups = {};                                       ///< of the runs that have a score
+  std::vector<json> scores = {};                                 ///< of the finished runs
+
+  /// Adds a run. Its `summary` is null if it has failed.
+  void add(const SweepRun& run, const json& summary) {
+    if (summary.is_null()) {
+      ++point.failed;
+      return;
+    }
+    ++point.runs;
+    scores.push_back(summary.value("scores", json::object()));
+    point.features = features_of(scores);
+    for (const auto& [name, value] : values_of(summary)) values[name][run.seed] = value;
+    const bool has_score =
+        std::ranges::any_of(kScores, [&](const ScoreKind& score) { return values[score.key].contains(run.seed); });
+    if (has_score) setups[run.seed] = eval_setup(run, summary);
+  }
+
+  /// Returns the point with the mean and the standard deviation of each score and cost that its runs have.
+  SweepPoint aggregated() const {
+    std::vector<std::string> names;
+    for (const ScoreKind& score : kScores) names.push_back(score.key);
+    names.insert(names.end(), std::begin(kCosts), std::end(kCosts));
+    SweepPoint result = point;
+    for (const std::string& name : names) {
+      const auto found = values.find(name);
+      if (found == values.end() || found->second.empty()) continue;
+      std::vector<double> per_seed;
+      for (const auto& [seed, value] : found->second) per_seed.push_back(value);
+      result.values.push_back(
+          {.name = name, .by_seed = found->second, .mean = mean_of(per_seed), .stddev = stddev_of(per_seed), .p = {}});
+    }
+    return result;
+  }
+};
+
+std::string x_value_text(const Sweep& sweep, const SweepPoint& point) { return format_setting(*x_of(point, sweep.x)); }
+
+/// Says where the score along a `curve` first falls below plot.fails_below times that of the curve's first point.
+std::string threshold_message(const Sweep& sweep, const std::vector<const SweepPoint*>& curve) {
+  if (curve.empty()) return "no " + sweep.score;
+  const SweepPoint::Value* baseline = curve.front()->find(sweep.score);
+  if (!baseline)
+    return fmt::format("no baseline {} to compare with: the runs at {} = {} failed", sweep.score, sweep.x,
+                       x_value_text(sweep, *curve.front()));
+  const double percent = 100 * sweep.fails_below;
+  for (const SweepPoint* point : curve) {
+    const SweepPoint::Value* value = point->find(sweep.score);
+    if (!value)
+      return fmt::format("no {} at {} = {}: the runs there failed", sweep.score, sweep.x, x_value_text(sweep, *point));
+    if (value->mean < sweep.fails_below * baseline->mean)
+      return fmt::format("{} falls below {:g}% of its first value at {} = {}", sweep.score, percent, sweep.x,
+                         x_value_text(sweep, *point));
+  }
+  return fmt::format("{} stays above {:g}% of its first value up to {} = {}", sweep.score, percent, sweep.x,
+                     x_value_text(sweep, *curve.back()));
+}
+
 }  // namespace
 
 const SweepPoint::Value* SweepPoint::find(const std::string& name) const {
@@ -266,44 +333,20 @@ const SweepPoint::Value* SweepPoint::find(const std::string& name) const {
 }
 
 std::vector<SweepPoint> sweep_points(const Sweep& sweep, const std::vector<json>& summaries) {
-  std::vector<SweepPoint> points;
-  std::vector<std::map<std::string, std::map<int64_t, double>>> values;  // by point, name and seed
-  std::vector<SetupBySeed> setups;
-  std::vector<json> scores;  // of the last point's runs
+  std::vector<PointRuns> collected;
   for (size_t i = 0; i < sweep.runs.size(); ++i) {
-    if (points.empty() || points.back().at != sweep.runs[i].at) {
-      points.push_back({.at = sweep.runs[i].at, .values = {}});
-      values.emplace_back();
-      setups.emplace_back();
-      scores.clear();
-    }
-    if (summaries[i].is_null()) {
-      ++points.back().failed;
-      continue;
-    }
-    ++points.back().runs;
-    scores.push_back(summaries[i].value("scores", json::object()));
-    points.back().features = features_of(scores);
-    const int64_t seed = sweep.runs[i].seed;
-    for (const auto& [name, value] : values_of(summaries[i])) values.back()[name][seed] = value;
-    if (std::ranges::any_of(kScores, [&](const ScoreKind& score) { return values.back()[score.key].contains(seed); }))
-      setups.back()[seed] = eval_setup(sweep.runs[i], summaries[i]);
+    const SweepRun& run = sweep.runs[i];
+    const bool starts_point = collected.empty() || collected.back().point.at != run.at;
+    if (starts_point) collected.push_back(PointRuns{.point = SweepPoint{.at = run.at, .values = {}}});
+    collected.back().add(run, summaries[i]);
+  }
+  std::vector<SweepPoint> points;
+  std::vector<SetupBySeed> setups;
+  for (const PointRuns& runs : collected) {
+    points.push_back(runs.aggregated());
+    setups.push_back(runs.setups);
   }
   assign_eval_groups(setups, points);
-  std::vector<std::string> names;
-  for (const ScoreKind& score : kScores) names.push_back(score.key);
-  names.insert(names.end(), std::begin(kCosts), std::end(kCosts));
-  for (size_t p = 0; p < points.size(); ++p)
-    for (const std::string& name : names) {
-      std::vector<double> per_seed;
-      for (const auto& [seed, value] : values[p][name]) per_seed.push_back(value);
-      if (!per_seed.empty())
-        points[p].values.push_back({.name = name,
-                                    .by_seed = values[p][name],
-                                    .mean = mean_of(per_seed),
-                                    .stddev = stddev_of(per_seed),
-                                    .p = {}});
-    }
   for (const ScoreKind& score : kScores) test_against_best(score, points);
   return points;
 }
@@ -379,38 +422,17 @@ std::vector<std::string> failure_points(const Sweep& sweep, const std::vector<Sw
   std::vector<std::string> messages;
   if (sweep.x.empty() || sweep.fails_below == 0) return messages;
   for (const std::string& line : lines_of(sweep, points)) {
-    const SweepPoint* baseline = nullptr;  // the first point of the line
-    const SweepPoint* failed = nullptr;    // the first point that is below the threshold, or whose runs have failed
-    const SweepPoint* last = nullptr;
     const std::string prefix = line.empty() ? "" : line + ": ";
-    const auto x_text = [&](const SweepPoint* point) { return format_setting(*x_of(*point, sweep.x)); };
+    std::vector<const SweepPoint*> curve;  // the points of this line that have the score, or failed runs
     for (const SweepPoint& point : points) {
-      const SweepPoint::Value* value = point.find(sweep.score);
-      if (line_of(point, sweep.x) != line || (!value && point.failed == 0)) continue;
-      if (!baseline) baseline = &point;
-      last = &point;
-      const SweepPoint::Value* baseline_value = baseline->find(sweep.score);
-      if (baseline_value && !failed && (!value || value->mean < sweep.fails_below * baseline_value->mean))
-        failed = &point;
-      if (value && point.failed > 0)
+      if (line_of(point, sweep.x) != line) continue;
+      const bool has_score = point.find(sweep.score) != nullptr;
+      if (has_score || point.failed > 0) curve.push_back(&point);
+      if (has_score && point.failed > 0)
         messages.push_back(fmt::format("{}{} of {} runs failed at {} = {}", prefix, point.failed,
-                                       point.runs + point.failed, sweep.x, x_text(&point)));
+                                       point.runs + point.failed, sweep.x, x_value_text(sweep, point)));
     }
-    const double percent = 100 * sweep.fails_below;
-    if (!baseline)
-      messages.push_back(prefix + "no " + sweep.score);
-    else if (!baseline->find(sweep.score))
-      messages.push_back(fmt::format("{}no baseline {} to compare with: the runs at {} = {} failed", prefix,
-                                     sweep.score, sweep.x, x_text(baseline)));
-    else if (failed && !failed->find(sweep.score))
-      messages.push_back(
-          fmt::format("{}no {} at {} = {}: the runs there failed", prefix, sweep.score, sweep.x, x_text(failed)));
-    else if (failed)
-      messages.push_back(fmt::format("{}{} falls below {:g}% of its first value at {} = {}", prefix, sweep.score,
-                                     percent, sweep.x, x_text(failed)));
-    else
-      messages.push_back(fmt::format("{}{} stays above {:g}% of its first value up to {} = {}", prefix, sweep.score,
-                                     percent, sweep.x, x_text(last)));
+    messages.push_back(prefix + threshold_message(sweep, curve));
   }
   return messages;
 }
@@ -560,29 +582,20 @@ bool has_numeric_x(const Sweep& sweep, const std::vector<SweepPoint>& points) {
   });
 }
 
-/// Returns a line chart over plot.x if that is numeric, and otherwise a dot plot with one row per point.
-Html sweep_chart(const Sweep& sweep, const std::vector<SweepPoint>& points, const std::string& name) {
-  const auto* score =
-      std::find_if(std::begin(kScores), std::end(kScores), [&](const auto& kind) { return name == kind.key; });
-  ChartOptions options{.title = name,
-                       .note = score == std::end(kScores) ? "mean and standard deviation over seeds"
-                                                          : score->note_with(features_of_points(points)),
-                       .x_title = sweep.x};
-  const bool over_x = has_numeric_x(sweep, points);
-  if (over_x)
-    options.y_bytes = name.ends_with("bytes");
-  else
-    options.bytes = name.ends_with("bytes");
-  if (!over_x) {
-    std::vector<DotRow> rows;
-    for (const SweepPoint& point : points) {
-      const SweepPoint::Value* value = point.find(name);
-      if (!value) continue;
-      rows.push_back({line_of(point, ""), {}, value->mean, value->stddev});
-      for (const auto& [seed, seed_value] : value->by_seed) rows.back().values.push_back(seed_value);
-    }
-    return dot_plot(rows, options);
+/// Returns a row of a dot plot for each point that has the value `name`.
+std::vector<DotRow> sweep_dot_rows(const std::vector<SweepPoint>& points, const std::string& name) {
+  std::vector<DotRow> rows;
+  for (const SweepPoint& point : points) {
+    const SweepPoint::Value* value = point.find(name);
+    if (!value) continue;
+    rows.push_back({line_of(point, ""), {}, value->mean, value->stddev});
+    for (const auto& [seed, seed_value] : value->by_seed) rows.back().values.push_back(seed_value);
   }
+  return rows;
+}
+
+/// Returns the curves of the value `name` over plot.x, which must be numeric.
+std::vector<Series> sweep_curves(const Sweep& sweep, const std::vector<SweepPoint>& points, const std::string& name) {
   std::vector<Series> series;
   for (const std::string& line : lines_of(sweep, points))
     series.push_back({.name = line, .points = {}, .color = static_cast<int>(series.size()), .stddevs = {}});
@@ -596,21 +609,43 @@ Html sweep_chart(const Sweep& sweep, const std::vector<SweepPoint>& points, cons
     curve.points.insert(curve.points.begin() + index, xy);
     curve.stddevs.insert(curve.stddevs.begin() + index, value->stddev);
   }
-  // Add a dashed horizontal line at the failure threshold of each curve.
-  const bool shows_thresholds = name == sweep.score && sweep.fails_below > 0;
-  const size_t curves = shows_thresholds ? series.size() : 0;
-  for (size_t i = 0; i < curves; ++i) {
-    if (series[i].points.empty()) continue;
-    const auto [first_x, first_y] = series[i].points.front();
-    const double last_x = series[i].points.back().first;
-    const double limit = sweep.fails_below * first_y;
+  return series;
+}
+
+/// Returns `curves`, and for each one a dashed horizontal line at `fraction` of its first value.
+std::vector<Series> with_threshold_lines(const std::vector<Series>& curves, double fraction) {
+  std::vector<Series> series = curves;
+  for (const Series& curve : curves) {
+    if (curve.points.empty()) continue;
+    const auto [first_x, first_y] = curve.points.front();
+    const double last_x = curve.points.back().first;
+    const double limit = fraction * first_y;
     series.push_back({.name = "failure threshold",
                       .points = {{first_x, limit}, {last_x, limit}},
-                      .color = series[i].color,
+                      .color = curve.color,
                       .dashed = true,
                       .stddevs = {}});
   }
-  return line_chart(series, options);
+  return series;
+}
+
+/// Returns a line chart over plot.x if that is numeric, and otherwise a dot plot with one row per point.
+Html sweep_chart(const Sweep& sweep, const std::vector<SweepPoint>& points, const std::string& name) {
+  const auto* score =
+      std::find_if(std::begin(kScores), std::end(kScores), [&](const auto& kind) { return name == kind.key; });
+  const bool is_cost = score == std::end(kScores);
+  ChartOptions options{
+      .title = name,
+      .note = is_cost ? "mean and standard deviation over seeds" : score->note_with(features_of_points(points)),
+      .x_title = sweep.x};
+  if (!has_numeric_x(sweep, points)) {
+    options.bytes = name.ends_with("bytes");  // A dot plot has its values on the x axis.
+    return dot_plot(sweep_dot_rows(points, name), options);
+  }
+  options.y_bytes = name.ends_with("bytes");
+  const std::vector<Series> curves = sweep_curves(sweep, points, name);
+  const bool shows_thresholds = name == sweep.score && sweep.fails_below > 0;
+  return line_chart(shows_thresholds ? with_threshold_lines(curves, sweep.fails_below) : curves, options);
 }
 
 /// Returns an HTML page with a chart for each score and cost, the notes on significance, and the table of results.

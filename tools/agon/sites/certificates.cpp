@@ -202,11 +202,15 @@ void issue_certificate(const std::string& name, const std::string& usage, const 
   openssl_ca(scratch, "", fmt::format("basicConstraints = critical,CA:{}\n{}\n", is_ca, usage), args, failure);
 }
 
-/// Creates a certificate authority (CA) in `folder`, with certificates for the server and for `sites` sites, and
-/// returns an empty list. If `folder` already has a CA, only adds sites until there are `sites`, and returns their
-/// names.
-std::vector<std::string> make_certificates(const std::string& folder, int sites,
-                                           const std::vector<std::string>& hosts) {
+/// Describes what make_certificates() has issued.
+struct IssuedCertificates {
+  bool has_new_ca;
+  std::vector<std::string> names;
+};
+
+/// Creates a certificate authority (CA) in `folder`, with certificates for the server and for `sites` sites. If
+/// `folder` already has a CA, only adds sites until there are `sites`.
+IssuedCertificates make_certificates(const std::string& folder, int sites, const std::vector<std::string>& hosts) {
   if (sites < 1 || sites > kMaxCertificates)
     fail(ErrorCode::kUsage, "--sites is {}, expected 1 to {}", sites, kMaxCertificates);
   const std::string alternative_names = "subjectAltName=" + server_names(hosts);
@@ -235,7 +239,22 @@ std::vector<std::string> make_certificates(const std::string& folder, int sites,
     issue_certificate(name, key_usage(name, alternative_names), files, ca);
   }
   draft.commit();
-  return has_ca ? names : std::vector<std::string>();
+  return {.has_new_ca = !has_ca, .names = names};
+}
+
+/// Implements `agon certificates --sites`.
+void run_issue_command(const std::string& folder, int sites, const std::vector<std::string>& hosts) {
+  const IssuedCertificates issued = make_certificates(folder, sites, hosts);
+  update_crl(folder, /*certificates=*/{});  // Creates or renews the list, and revokes nothing.
+  if (issued.has_new_ca)
+    print_stdout(
+        "Wrote the certificates to {0}. The server needs ca.crt, ca.crl, server.crt and server.key; site K needs "
+        "ca.crt, site-K.crt and site-K.key.\n"
+        "Keep {0}/ca.key secret: anyone who has it can issue certificates that the server accepts.\n",
+        folder);
+  else
+    print_stdout("Added {} to {}. Site K needs ca.crt, site-K.crt and site-K.key.\n", format_list(issued.names),
+                 folder);
 }
 
 void add_certificates(CLI::App& program) {
@@ -276,18 +295,9 @@ void add_certificates(CLI::App& program) {
     const auto& [folder, count, hosts, revoke] = *arguments;
     if (revoke.empty() && sites->count() == 0)
       fail(ErrorCode::kUsage, "expected --sites K or --revoke FILE, got neither");
-    const auto added = revoke.empty() ? make_certificates(folder, count, hosts) : std::vector<std::string>();
+    if (revoke.empty()) return run_issue_command(folder, count, hosts);
     update_crl(folder, revoke);
-    if (!added.empty())
-      print_stdout("Added {} to {}. Site K needs ca.crt, site-K.crt and site-K.key.\n", format_list(added), folder);
-    else if (revoke.empty())
-      print_stdout(
-          "Wrote the certificates to {0}. The server needs ca.crt, ca.crl, server.crt and server.key; site K needs "
-          "ca.crt, site-K.crt and site-K.key.\n"
-          "Keep {0}/ca.key secret: anyone who has it can issue certificates that the server accepts.\n",
-          folder);
-    else
-      print_stdout("Wrote {}/ca.crl. It applies to new connections of programs that read it with --crl.\n", folder);
+    print_stdout("Wrote {}/ca.crl. It applies to new connections of programs that read it with --crl.\n", folder);
   });
 }
 

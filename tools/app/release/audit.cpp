@@ -63,6 +63,33 @@ SamplingSpec spec_of(const Dataset& samples, const std::string& provenance) {
   return {spec, units_of(samples), pixels, provenance};
 }
 
+/// Converts `arguments` to the options of an audit against `real`. Downloads the extractor, and opens the source's run.
+AuditOptions audit_options_of(const AuditArguments& arguments, const AuditData& real, const Frontend& frontend) {
+  AuditOptions options{
+      .samples = arguments.samples.value_or(0),
+      .seed = arguments.seed,
+      .utility = {.steps = arguments.steps, .max_workers = arguments.max_workers, .seed = arguments.seed}};
+  if (arguments.extractor.empty())
+    options.extractor = default_extractor(
+        real.train, "auditing without DINOv2 (`--extractor none` silences this), which finds more kinds of copies",
+        frontend);
+  else if (arguments.extractor != "none")
+    options.extractor = download_model(arguments.extractor).name;
+  options.run = open_audit_run(arguments.source, real, std::max<int64_t>(1, options.utility.max_workers));
+  return options;
+}
+
+/// Generates the samples of a release. Throws if they cannot be compared with the training images `train`.
+Dataset generate_release_samples(Generator& generator, const Dataset& train, const AuditArguments& arguments) {
+  constexpr int64_t kDefaultCount = 5000;
+  const SamplingSpec& spec = generator.spec();
+  const bool is_2d_points = spec.sample == Shape{1, 1, 2};
+  check_auditable(train, spec.sample, is_2d_points);
+  const std::vector<int32_t> labels =
+      audit_labels(spec, train, arguments.samples.value_or(kDefaultCount), arguments.seed);
+  return generate_samples(generator, labels, arguments.seed, /*eight_bit=*/false);
+}
+
 /// Adds a reason to the verdict for each kind of warning about the real images: the warnings about `train`, and those
 /// that `provenance` has recorded in training. A bad test split does not matter if --unseen (`has_unseen`) replaces it.
 void add_data_warnings(Audit& audit, const Dataset& train, const std::optional<Provenance>& provenance,
@@ -115,22 +142,11 @@ AuditResult audit(const AuditArguments& arguments, const Frontend& frontend, Gen
   const AuditSource real =
       open_audit_data(arguments.source, provenance, arguments.data, arguments.unseen, arguments.reading, frontend);
   const Dataset& train = real.data.train;
-  AuditOptions options{
-      .samples = arguments.samples.value_or(0),
-      .seed = arguments.seed,
-      .utility = {.steps = arguments.steps, .max_workers = arguments.max_workers, .seed = arguments.seed}};
-  if (arguments.extractor.empty())
-    options.extractor = default_extractor(
-        train, "auditing without DINOv2 (`--extractor none` silences this), which finds more kinds of copies",
-        frontend);
-  else if (arguments.extractor != "none")
-    options.extractor = download_model(arguments.extractor).name;
-  options.run = open_audit_run(arguments.source, real.data, std::max<int64_t>(1, options.utility.max_workers));
+  AuditOptions options = audit_options_of(arguments, real.data, frontend);
   Progress progress(frontend);
   options.on_progress = [&](const std::string& stage, double done) { progress.show_stage(stage, done); };
 
   // The source holds either samples or a generator. `doubts` lists the parts of the samples that could not be read.
-  Audit result;
   std::vector<std::string> doubts;
   std::optional<Dataset> samples = load_samples(arguments.source, train, data_options(arguments.reading), &doubts);
   if (samples && options.samples > 0)
@@ -138,32 +154,31 @@ AuditResult audit(const AuditArguments& arguments, const Frontend& frontend, Gen
          arguments.source);
   std::optional<Generator> opened;
   if (!samples && !generator) generator = &opened.emplace(open_generator(device, arguments.source, frontend));
-  SamplingSpec spec = generator ? generator->spec() : spec_of(*samples, recorded);
+  const SamplingSpec spec = generator ? generator->spec() : spec_of(*samples, recorded);
+
   const SampleOutput output{arguments.without_copies, arguments.layout};
-  if (!output.path.empty()) check_output(output, spec, /*count=*/1, frontend);
+  const bool writes_samples = !output.path.empty();
+  if (writes_samples) check_output(output, spec, /*count=*/1, frontend);
   // Samples that will be written out must be the very ones that were audited, so they are generated up front.
-  if (generator && output.path.empty()) {
-    result = audit_generator(device, *generator, real.data, options);
-  } else {
-    constexpr int64_t kDefaultCount = 5000;
-    if (generator) {
-      const bool is_2d_points = spec.sample == Shape{1, 1, 2};
-      check_auditable(train, spec.sample, is_2d_points);
-      samples = generate_samples(*generator,
-                                 audit_labels(spec, train, arguments.samples.value_or(kDefaultCount), options.seed),
-                                 options.seed, /*eight_bit=*/false);
-      options.run.generator = generator;
-    }
-    result = audit_samples(device, source_window(spec) ? quantize(*samples) : *samples, real.data, options);
+  if (generator && writes_samples) {
+    samples = generate_release_samples(*generator, train, arguments);
+    options.run.generator = generator;
   }
+  Audit result;
+  if (generator && !writes_samples)
+    result = audit_generator(device, *generator, real.data, options);
+  else
+    result = audit_samples(device, source_window(spec) ? quantize(*samples) : *samples, real.data, options);
+
   result.notes.insert(result.notes.begin(), real.notes.begin(), real.notes.end());
   for (const std::string& doubt : doubts) result.add_reason(Verdict::kReview, doubt);
   if (const std::string text = unfinished_text(spec); !text.empty())
     result.add_reason(Verdict::kPass, text + " Audit it again if the run goes on.");
   add_data_warnings(result, train, provenance, !arguments.unseen.empty());
   add_coverage_reasons(result, real, provenance, generator != nullptr);
+
   std::optional<AuditResult::Filtered> filtered;
-  if (!output.path.empty())
+  if (writes_samples)
     filtered = {output.path, write_without_copies(output, *samples, result.memorization, spec, frontend),
                 samples->count()};
   if (generator) record_verdict(arguments.source, *generator, result, frontend);

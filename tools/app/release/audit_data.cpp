@@ -174,6 +174,19 @@ Dataset load_unseen(const std::string& path, ReadOptions options, const Dataset&
   return load_data(require_data_path(path), /*seed=*/1, options).train;
 }
 
+/// Throws Error(kUsage) that asks for --data, and says why `source` does not tell which images were trained on. `run`
+/// is its run folder, or "".
+[[noreturn]] void fail_without_audit_data(const std::string& source, const std::string& run, bool was_served,
+                                          bool is_program_run) {
+  if (is_program_run)
+    fail(ErrorCode::kUsage, "{} is the run of a program; pass the images that it trained on with --data", run);
+  if (was_served)
+    fail(ErrorCode::kUsage,
+         "the training images stay at the sites; pass the images that this site trained on with --data");
+  fail(ErrorCode::kUsage,
+       "{} is not part of a run folder; pass the images that the generator was trained on with --data", source);
+}
+
 /// Compares `real` with the data that the generator in `folder` was trained on. Sets AuditData::unknown if it is
 /// unclear which images were trained on, and AuditData::incomplete if some training images may be missing.
 void check_provenance(AuditSource& real, const Provenance& provenance, const std::string& folder, bool has_unseen) {
@@ -205,13 +218,7 @@ AuditSource open_audit_data(const std::string& source, const std::optional<Prove
   const bool was_served = !run.empty() && !RunFolder::sites_of(run).empty();
   const bool is_of_program = !run.empty() && is_run_of_program(run);
   const bool run_knows_data = !run.empty() && !was_served && !is_of_program;
-  if (path.empty() && !run_knows_data) {
-    if (is_of_program)
-      fail(ErrorCode::kUsage, "{} is the run of a program; pass the images that it trained on with --data", run);
-    fail(ErrorCode::kUsage, "{}; pass the images that {} trained on with --data",
-         was_served ? "the training images stay at the sites" : source + " is not part of a run folder",
-         was_served ? "this site" : "the generator was");
-  }
+  if (path.empty() && !run_knows_data) fail_without_audit_data(source, run, was_served, is_of_program);
   ReadOptions options = data_options(read_like_run(source, path, reading));
   if (run_knows_data) options.condition_channels = config_of(settings_of_run(run, reading)).gan.condition_channels;
   AuditSource real = run_knows_data

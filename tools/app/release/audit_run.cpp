@@ -87,6 +87,33 @@ bool shares_discriminators(const nlohmann::json& summary) {
   });
 }
 
+/// Sorts the discriminators of `checkpoint`: the server's first, and then the workers' by the size of their shards.
+void sort_by_shard_size(std::vector<StoredDiscriminator>& stored, const AuditData& data,
+                        const std::string& checkpoint) {
+  const int64_t workers = data.workers.workers();
+  std::ranges::stable_sort(stored, {}, [&](const StoredDiscriminator& entry) {
+    if (entry.worker < kServer || entry.worker >= workers)
+      fail(ErrorCode::kData, "{} lists worker {}, but the run has {} workers", checkpoint, entry.worker, workers);
+    return entry.worker == kServer ? 0 : data.workers.shards[entry.worker].size();
+  });
+}
+
+/// Rebuilds the discriminators' network from the run in `folder`, and stores it in `run` with the classes and the batch
+/// size. Throws Error(kUsage) if it takes conditions.
+void load_discriminator_network(AuditRun& run, const std::string& folder, const Dataset& train) {
+  const SafetensorsFile generator = SafetensorsFile::open(Folder(folder) / "generator.safetensors");
+  run.class_names = generator.names("class_names");
+  run.classes = generator.metadata_json("classes").get<int64_t>();
+  const AnnotationInfo annotations = AnnotationInfo::from_json(generator.metadata("annotations"), generator.path());
+  const GanConfig gan =
+      make_gan_config(settings_of_run(folder), {.sample = {train.height(), train.width(), train.channels()},
+                                                .classes = run.classes,
+                                                .annotations = annotations});
+  if (gan.generator.condition()) fail(ErrorCode::kUsage, "they take attributes or other conditions");
+  run.network = gan.discriminator;
+  run.batch = gan.batch;
+}
+
 /// Loads at most `max` discriminators from `checkpoint` into `run`, for membership inference. Prefers the server's, and
 /// then those of the workers with the smallest shards. Explains in `run.note` if some are left out.
 void load_discriminators(AuditRun& run, const std::string& checkpoint, const std::string& folder,
@@ -102,32 +129,16 @@ void load_discriminators(AuditRun& run, const std::string& checkpoint, const std
     run.note = "No discriminator was attacked: the checkpoint has none.";
   if (stored.empty()) return;
 
-  const int64_t shards = data.workers.workers();
-  const bool knows_shards = shards == summary.at("workers").get<int64_t>();
+  const bool knows_shards = data.workers.workers() == summary.at("workers").get<int64_t>();
   run.own_shards = knows_shards && !shares_discriminators(summary);
-  if (knows_shards)
-    std::ranges::stable_sort(stored, {}, [&](const StoredDiscriminator& entry) {
-      if (entry.worker < kServer || entry.worker >= shards)
-        fail(ErrorCode::kData, "{} lists worker {}, but the run has {} workers", checkpoint, entry.worker, shards);
-      return entry.worker == kServer ? 0 : data.workers.shards[entry.worker].size();
-    });
+  if (knows_shards) sort_by_shard_size(stored, data, checkpoint);
   if (std::ssize(stored) > max) {
     run.note += fmt::format("{}{} of {} discriminators were attacked; --max-workers {} includes all.",
                             run.note.empty() ? "" : " ", max, stored.size(), stored.size());
     stored.resize(max);
   }
 
-  const SafetensorsFile generator = SafetensorsFile::open(Folder(folder) / "generator.safetensors");
-  run.class_names = generator.names("class_names");
-  run.classes = generator.metadata_json("classes").get<int64_t>();
-  const AnnotationInfo annotations = AnnotationInfo::from_json(generator.metadata("annotations"), generator.path());
-  const GanConfig gan = make_gan_config(settings_of_run(folder),
-                                        {.sample = {data.train.height(), data.train.width(), data.train.channels()},
-                                         .classes = run.classes,
-                                         .annotations = annotations});
-  if (gan.generator.condition()) fail(ErrorCode::kUsage, "they take attributes or other conditions");
-  run.network = gan.discriminator;
-  run.batch = gan.batch;
+  load_discriminator_network(run, folder, data.train);
   for (const StoredDiscriminator& entry : stored) {
     std::string name = "the server";
     if (entry.worker != kServer)

@@ -207,6 +207,7 @@ void write_model(const Generator& generator, const std::string& folder, const st
       {{"description", utf8_text(description)}, {"audit", verdict}, {"failed_final_check", failed_final_check}});
   if (failed_final_check)
     contents += "\n## Quality\n\n**The check at the end of training found the generator or its teacher unusable.**\n";
+  const bool generates_unconditional_images = !generates_floats(spec) && spec.classes <= 0 && !spec.condition();
   const std::string card = fmt::format(
       R"({}{}tags:
 - gan
@@ -238,9 +239,7 @@ samples, labels = generator.sample(16{})
 
 On the command line, `agon sample` takes this folder in place of a run.
 )",
-      kCardStart,
-      generates_floats(spec) || spec.classes > 0 || spec.condition() ? ""
-                                                                     : "pipeline_tag: unconditional-image-generation\n",
+      kCardStart, generates_unconditional_images ? "pipeline_tag: unconditional-image-generation\n" : "",
       description.empty() ? "The author has not described the data." : utf8_text(description),
       data_rows(spec, provenance), teacher_text, audit_section(verdict), contents,
       spec.condition_channels > 0 ? ", conditions=\"path/to/conditions\"" : "");
@@ -301,6 +300,61 @@ SampleOutput released_samples(const fs::path& folder, const SamplingSpec& spec) 
   return {folder / "samples/", spec.classes > 0 && spec.annotations.mask_values.empty() ? "classes" : ""};
 }
 
+/// Removes the teacher from `generator`, with a warning, unless membership inference has cleared it. --with-teacher
+/// (`is_requested`) keeps a teacher on which the `attack` is missing or inconclusive, but never one that it has
+/// flagged.
+void withhold_leaking_teacher(Generator& generator, const std::optional<MembershipAttack>& attack, bool is_requested,
+                              const Frontend& frontend) {
+  if (!generator.teacher()) return;
+  const bool is_flagged = attack && attack->flagged();
+  const bool is_unproven = !attack || attack->inconclusive();
+  const bool may_leak = is_flagged || (is_unproven && !is_requested);
+  if (!may_leak) return;
+  frontend.print("agon: warning: the release has no {}, because the audit could not rule out that it leaks\n",
+                 kTeacherFile);
+  generator.set_teacher(nullptr);
+}
+
+/// Returns the Markdown that the model card of a release has about the audit's page and the samples.
+std::string release_card_text(const SamplingSpec& spec, const AuditResult::Filtered& samples, bool withholds_teacher) {
+  return fmt::format(
+      R"(
+[audit.html](audit.html) has the findings.{}
+
+## Samples
+
+`{}` holds {} of the audited samples; {} were left out because they lie close to a training image, which can also
+happen by chance. New samples of the generator have not been searched for copies. `sha256sum --check SHA256SUMS`
+verifies all files.
+)",
+      withholds_teacher ? " The teacher that labeled the samples was left out, because it may leak." : "",
+      released_samples("", spec).path, format_count(samples.kept), format_count(samples.total - samples.kept));
+}
+
+/// Throws Error(kUsage) if writing a model into `folder` would replace a run, a release or, without `force`, files that
+/// agon did not write.
+void check_model_destination(const std::string& folder, bool force) {
+  check_writable(folder + "/");
+  if (!force) check_formats(folder);
+  const fs::path card = Folder(folder) / "README.md";
+  for (const char* file : {"config.toml", "generator.safetensors", "SHA256SUMS"})
+    if (Folder(folder).has(file))
+      fail(ErrorCode::kUsage, "{} holds a run or a release; choose another folder for the model", folder);
+  if (force) return;
+  const auto holds_earlier_export = [&] { return fs::exists(card) && read_text(card).starts_with(kCardStart); };
+  for (const char* file : {"README.md", "config.json", "model.safetensors", kTeacherFile})
+    if (Folder(folder).has(file) && !holds_earlier_export())
+      fail(ErrorCode::kUsage, "{} has a {} that agon did not write; choose another folder, or pass --force", folder,
+           file);
+}
+
+/// Returns the description of the data if `folder` is a model folder that has one, and "" otherwise.
+std::string stored_description(const Folder& folder) {
+  if (!folder.has("model.safetensors")) return "";
+  const json description = stored_object(folder / "config.json").value("description", json());
+  return description.is_string() ? description.get<std::string>() : "";
+}
+
 /// Audits a generator, and writes its release unless the verdict forbids that.
 AuditResult write_audited_release(Generator& generator, AuditArguments arguments, const ModelFolderOptions& options,
                                   const fs::path& target, const AuditPageWriter& write_page, const Frontend& frontend) {
@@ -320,37 +374,15 @@ AuditResult write_audited_release(Generator& generator, AuditArguments arguments
     fail(ErrorCode::kVerdict, "nothing was released, because the audit's verdict is {}: {} agon audit shows the images",
          name(found.verdict), found.reasons.empty() ? "All samples are copies." : found.reasons.front().text);
 
-  const std::optional<MembershipAttack>& attack = found.teacher_attack;
+  const json record = verdict_record(generator, found);  // It records the audited teacher, also if that is withheld.
   const bool had_teacher = generator.teacher() != nullptr;
-  const json record = verdict_record(generator, found);
   withhold_federated_teacher(generator, options.with_teacher, frontend);
-  // A teacher that membership inference has flagged is never released. --with-teacher allows an unproven one.
-  const auto teacher_may_leak = [&] {
-    if (attack && attack->flagged()) return true;
-    return !options.with_teacher && (!attack || attack->inconclusive());
-  };
-  if (generator.teacher() && teacher_may_leak()) {
-    frontend.print("agon: warning: the release has no {}, because the audit could not rule out that it leaks\n",
-                   kTeacherFile);
-    generator.set_teacher(nullptr);
-  }
+  withhold_leaking_teacher(generator, found.teacher_attack, options.with_teacher, frontend);
+  const bool withholds_teacher = had_teacher && !generator.teacher();
   write_page(arguments, result);
-  write_model(generator, draft.path(), options.description, record, !run_failure(arguments.source).is_null(),
-              fmt::format(R"(
-[audit.html](audit.html) has the findings.{}
-
-## Samples
-
-`{}` holds {} of the audited samples; {} were left out because they lie close to a training image, which can also
-happen by chance. New samples of the generator have not been searched for copies. `sha256sum --check SHA256SUMS`
-verifies all files.
-)",
-                          had_teacher && !generator.teacher()
-                              ? " The teacher that labeled the samples was left out, because it may leak."
-                              : "",
-                          released_samples("", generator.spec()).path, format_count(result.filtered->kept),
-                          format_count(result.filtered->total - result.filtered->kept)),
-              frontend);
+  const bool failed_final_check = !run_failure(arguments.source).is_null();
+  write_model(generator, draft.path(), options.description, record, failed_final_check,
+              release_card_text(generator.spec(), *result.filtered, withholds_teacher), frontend);
   draft.commit();
   return result;
 }
@@ -375,15 +407,18 @@ json model_config(const SamplingSpec& spec) {
 void record_verdict(const std::string& source, const Generator& generator, const Audit& audit,
                     const Frontend& frontend) try {
   const Folder folder = folder_holding(source);
-  if (!folder.has("config.toml") && read_site_note(folder.path()).empty()) return;
+  const bool is_run_or_site_folder = folder.has("config.toml") || !read_site_note(folder.path()).empty();
+  if (!is_run_or_site_folder) return;
   read_json_file(folder / kVerdictFile);  // Throws if the file has a newer format, so that it is not replaced.
   if (audit.verdict != Verdict::kFail && has_failed(folder, generator))
     return frontend.print("agon: warning: {}\n", earlier_failure_text(folder));
   // An audit of fewer samples replaces the record only with a worse verdict.
   const json earlier = audit.verdict == Verdict::kFail ? json() : stored_verdict(folder, generator);
-  const std::string review = earlier_review_text(earlier, audit);
-  if (audit.verdict == Verdict::kPass && !review.empty()) frontend.print("agon: warning: {}\n", review);
-  const bool is_worse = audit.verdict > (review.empty() ? Verdict::kPass : Verdict::kReview);
+  const std::string review_text = earlier_review_text(earlier, audit);
+  const bool earlier_review_stands = !review_text.empty();
+  if (audit.verdict == Verdict::kPass && earlier_review_stands) frontend.print("agon: warning: {}\n", review_text);
+  const Verdict standing = earlier_review_stands ? Verdict::kReview : Verdict::kPass;
+  const bool is_worse = audit.verdict > standing;
   if (is_worse || audit.samples.count() >= audited_samples(earlier))
     folder.write(kVerdictFile, json_text(with_format(FileKind::kVerdict, verdict_record(generator, audit))) + "\n");
 } catch (const Error& error) {
@@ -392,27 +427,16 @@ void record_verdict(const std::string& source, const Generator& generator, const
 
 void save_model(const std::string& source, const std::string& folder, const ModelFolderOptions& options,
                 const Frontend& frontend) {
-  check_writable(folder + "/");
-  if (!frontend.force) check_formats(folder);
-  const fs::path card = Folder(folder) / "README.md";
-  for (const char* file : {"config.toml", "generator.safetensors", "SHA256SUMS"})
-    if (Folder(folder).has(file))
-      fail(ErrorCode::kUsage, "{} holds a run or a release; choose another folder for the model", folder);
-  for (const char* file : {"README.md", "config.json", "model.safetensors", kTeacherFile})
-    if (!frontend.force && Folder(folder).has(file) && !(fs::exists(card) && read_text(card).starts_with(kCardStart)))
-      fail(ErrorCode::kUsage, "{} has a {} that agon did not write; choose another folder, or pass --force", folder,
-           file);
+  check_model_destination(folder, frontend.force);
   Generator generator = open_generator(open_device("cpu"), source, frontend);
   withhold_federated_teacher(generator, options.with_teacher, frontend);
   show_model_text(generator.spec(), frontend);
   const Folder origin = folder_holding(source);
   const json verdict = stored_verdict(origin, generator);
-  const json earlier_description =
-      origin.has("model.safetensors") ? stored_object(origin / "config.json").value("description", json()) : json();
-  write_model(generator, folder,
-              options.description.empty() && earlier_description.is_string() ? earlier_description.get<std::string>()
-                                                                             : options.description,
-              verdict, !run_failure(source).is_null(), "", frontend);
+  const std::string earlier_description = stored_description(origin);
+  const bool failed_final_check = !run_failure(source).is_null();
+  write_model(generator, folder, options.description.empty() ? earlier_description : options.description, verdict,
+              failed_final_check, /*contents=*/"", frontend);
   if (verdict.is_null() || verdict.at("verdict") != "pass")
     frontend.print("agon: warning: {}, and the model card says so\n",
                    verdict.is_null() ? "these weights have not been audited (agon audit)"

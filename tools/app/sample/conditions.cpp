@@ -37,6 +37,7 @@ class ConditionReader {
     if (const std::string run = run_folder_of(arguments.source); !run.empty())
       run_data_ = recorded_settings(run).value("data", run_data_);
     choose_options();
+    choose_half_and_pattern();
     choose_size(takes_any_size);
     choose_masks();
   }
@@ -107,14 +108,17 @@ class ConditionReader {
     }
   }
 
+  /// Returns the text of the run's setting data.KEY, or "".
+  std::string run_text(const char* key) const {
+    const nlohmann::json value = run_data_.value(key, nlohmann::json());
+    return value.is_string() ? value.get<std::string>() : "";
+  }
+
   /// Sets options_ from the run's settings that say how pixels are read, overridden by the user's flags. Settings that
   /// allow access to other files, such as data.root, are not taken from the run.
   void choose_options() {
     std::vector<std::string> assignments{fmt::format("data.slice_axis={}", spec_.pixels.slice_axis),
                                          fmt::format("data.depth={}", spec_.pixels.depth)};
-    const auto recorded = [&](const char* key) {
-      return run_data_.value(key, nlohmann::json()).is_string() ? run_data_[key].get<std::string>() : "";
-    };
     for (const char* key : {"resize", "mask_classes", "mask_ignore", "mask_threshold"})
       if (run_data_.contains(key)) assignments.push_back(fmt::format("data.{}={}", key, to_toml(run_data_[key])));
     const bool has_size = !arguments_.size.empty() && arguments_.size != kOriginalSize;
@@ -124,12 +128,16 @@ class ConditionReader {
     options_ = data_options(assignments);
     if (spec_.pixels.window)
       options_.window = *spec_.pixels.window;
-    else if (recorded("window") == "each")
+    else if (run_text("window") == "each")
       options_.window = WindowOfEachFile();
     options_.hold_out = false;
-    pattern_ = std::exchange(options_.images, "");
-    const std::string data = recorded("path");
-    const std::string half = recorded("paired");
+  }
+
+  /// Decides which files to read, and which half of side-by-side pairs. The run's own choices apply only to its data.
+  void choose_half_and_pattern() {
+    pattern_ = std::exchange(options_.images, "");  // list() matches it, because the reader gets one file at a time.
+    const std::string data = run_text("path");
+    const std::string half = run_text("paired");
     const bool was_paired = options_.paired.empty() && (half == "left" || half == "right");
     const bool is_training_data = std::filesystem::is_directory(data) && !leaves_folder(arguments_.conditions, data);
     // The run trained on side-by-side pairs. Its own files are known to be such pairs, but new files may not be.
@@ -139,7 +147,7 @@ class ConditionReader {
       unstated_half_ = half;
     // The run's pattern for conditions is relative to its data folder, so it applies only to that very folder.
     if (pattern_.empty() && is_training_data && !leaves_folder(data, arguments_.conditions))
-      pattern_ = recorded("conditions");
+      pattern_ = run_text("conditions");
   }
 
   /// Decides whether images keep their own size. By default, they do if the caller `takes_any_size` and the model has
@@ -204,9 +212,8 @@ class ConditionReader {
     return is_drawable(channels) ? channels : 0;
   }
 
-  /// Appends the image, or each frame, of the file at `path` in `tree`.
-  void append(const std::shared_ptr<const FileTree>& tree, const std::string& path,
-              std::vector<ConditionImage>& images) {
+  /// Opens the file at `path` in `tree` as a dataset with one sample for each of its frames.
+  RawSplit open_frames(const std::shared_ptr<const FileTree>& tree, const std::string& path) const {
     const std::string name = tree->prefix + path;
     const ImageHeader header =
         read_image_header(tree->read(path, SIZE_MAX).bytes, name, {.slice_axis = options_.slice_axis});
@@ -224,9 +231,15 @@ class ConditionReader {
       return mask_values_.empty() ? read_image_files(std::move(files), read_options)
                                   : require_import("reading masks").read_paired_files(std::move(files), read_options);
     };
-    const auto whole = std::make_shared<const RawSplit>(read_raw({.read = read}, name, options).train);
+    return read_raw({.read = read}, name, options).train;
+  }
+
+  /// Appends the image, or each frame, of the file at `path` in `tree`.
+  void append(const std::shared_ptr<const FileTree>& tree, const std::string& path,
+              std::vector<ConditionImage>& images) {
+    const auto whole = std::make_shared<const RawSplit>(open_frames(tree, path));
     const std::shared_ptr<const RawSplit> split = whole->conditions ? whole->conditions : whole;
-    check(*split, name);
+    check(*split, tree->prefix + path);
 
     const std::string stem = stems_[ascii_lower(stem_of(path))] > 1 ? path : stem_of(path);  // a.png beside a.jpg
     const Shape shape{split->height, split->width, input_.channels};

@@ -101,6 +101,39 @@ struct StatisticsFile {
   }
 };
 
+/// Writes the statistics of the evaluator's real features to `path` (--save-stats), unless that is empty.
+void save_real_statistics(const Evaluator& evaluator, const std::string& path) {
+  if (path.empty()) return;
+  if (!evaluator.extractor()) fail(ErrorCode::kUsage, "--save-stats needs images and a feature extractor; remove it");
+  StatisticsFile{evaluator.real_statistics(), evaluator.extractor()->hash()}.write(path);
+}
+
+/// Makes `options` read real images like the samples of `spec`. Images of mixed sizes get the generator's size.
+void read_like_generator(ReadOptions& options, const SamplingSpec& spec) {
+  options.default_height = spec.sample.height;
+  options.default_width = spec.sample.width;
+  options.condition_channels = spec.condition_channels;
+  options.keeps_rgb = spec.sample.channels - options.condition_channels > 1;
+}
+
+/// Sets eval.extractor to default_extractor() unless the user has chosen one. Throws Error(kUsage) if the user has, and
+/// the `real` data are points.
+void choose_eval_extractor(Settings& settings, const EvalArguments& arguments, const Dataset& real,
+                           const Frontend& frontend) {
+  if (real.is_points() && !arguments.extractor.empty())
+    fail(ErrorCode::kUsage, "--extractor applies to images, but {} contains 2D points; remove --extractor",
+         arguments.data);
+  if (!real.windows().empty())
+    frontend.print("agon: float samples are scored as images, with each channel's window in 256 levels\n");
+  if (!arguments.extractor.empty()) return;
+  const std::string model = default_extractor(
+      real,
+      "scoring with a small network trained on these data (`--extractor auto` silences this), which overlooks "
+      "faults that DINOv2 and people see",
+      frontend);
+  if (!model.empty()) settings.set_text("eval.extractor", model);
+}
+
 /// Computes the Fréchet distance between the samples of `arguments.source`, a generator or a dataset, and the saved
 /// feature statistics `real`. Throws Error(kData) if these come from another feature extractor.
 Scores compare_with_statistics(const EvalArguments& arguments, const EvaluationOptions& options,
@@ -178,54 +211,35 @@ Scores evaluate(const EvalArguments& arguments, const Frontend& frontend) {
     generator.emplace(open_generator(device, arguments.source, frontend, arguments.mean));
   };
   if (holds_generator(arguments.source) || !run_folder_of(arguments.source).empty()) {
-    // Load the generator first, so that real images of mixed sizes can be read at the generator's size.
     load_generator();
-    options.default_height = generator->spec().sample.height;
-    options.default_width = generator->spec().sample.width;
-    options.condition_channels = generator->spec().condition_channels;
-    options.keeps_rgb = generator->spec().sample.channels - options.condition_channels > 1;
+    read_like_generator(options, generator->spec());
   }
   const DataSource data = open_dataset(arguments.data, options, arguments.seed, frontend);
-  std::optional<Dataset> generated = load_samples(arguments.source, data.train, options);
-  // Report mismatches before spending time on training a feature extractor.
-  if (data.train.is_points() && !arguments.extractor.empty())
-    fail(ErrorCode::kUsage, "--extractor applies to images, but {} contains 2D points; remove --extractor",
-         arguments.data);
-  if (!data.train.windows().empty())
-    frontend.print("agon: float samples are scored as images, with each channel's window in 256 levels\n");
-  if (arguments.extractor.empty())
-    if (const std::string model = default_extractor(
-            data.train,
-            "scoring with a small network trained on these data (`--extractor auto` silences this), which overlooks "
-            "faults that DINOv2 and people see",
-            frontend);
-        !model.empty())
-      settings.set_text("eval.extractor", model);
+  const std::optional<Dataset> samples = load_samples(arguments.source, data.train, options);
+  choose_eval_extractor(settings, arguments, data.train, frontend);
+
+  // Both branches report mismatches before they create the Evaluator, which may have to train a feature extractor.
   Progress progress(frontend);
   const EvaluationScope scope{.by_class = true, .all_real = arguments.all || !arguments.save_stats.empty()};
-  const auto make_evaluator = [&](const DataSource& real) {
-    auto evaluator = std::make_unique<Evaluator>(device, settings, real, progress.extractor_watch(), "", scope);
-    if (arguments.save_stats.empty()) return evaluator;
-    if (!evaluator->extractor())
-      fail(ErrorCode::kUsage, "--save-stats needs images and a feature extractor; remove it");
-    StatisticsFile{evaluator->real_statistics(), evaluator->extractor()->hash()}.write(arguments.save_stats);
-    return evaluator;
-  };
-  if (generated) {
+  if (samples) {
     if (arguments.mean)
       fail(ErrorCode::kUsage, "--mean applies to a checkpoint, but {} contains samples; remove --mean",
            arguments.source);
-    check_comparable(data.train, *generated);
+    check_comparable(data.train, *samples);
     if (scope.all_real && !arguments.samples)
-      settings.set_integer("eval.samples", std::min<int64_t>(generated->count(), 1'000'000));
-    return make_evaluator(data)->evaluate(*generated);
+      settings.set_integer("eval.samples", std::min<int64_t>(samples->count(), 1'000'000));
+    Evaluator evaluator(device, settings, data, progress.extractor_watch(), /*fallback_folder=*/"", scope);
+    save_real_statistics(evaluator, arguments.save_stats);
+    return evaluator.evaluate(*samples);
   }
   if (!generator) load_generator();
   check_comparable(data.train, generator->spec());
   warn_about_other_data(run_folder_of(arguments.source), generator->spec(), data.train);
   const DataSource real = rescale(data, generator->spec().units);
   generator->set_conditions(detail::conditions_of(real.test ? *real.test : real.train, generator->spec()));
-  return make_evaluator(real)->evaluate(*generator, arguments.seed, 0);
+  Evaluator evaluator(device, settings, real, progress.extractor_watch(), /*fallback_folder=*/"", scope);
+  save_real_statistics(evaluator, arguments.save_stats);
+  return evaluator.evaluate(*generator, arguments.seed, /*iteration=*/0);
 }
 
 }  // namespace agon::app

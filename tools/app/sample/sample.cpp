@@ -83,19 +83,42 @@ void warn_of_rejections(const std::vector<int32_t>& wanted, const Dataset& sampl
       by_masks ? "mask" : "class", by_masks ? "" : ", or pass --no-teacher");
 }
 
-/// Returns the index of `name` in `names`, or -1. Without an exact match, accepts a unique match of the name_key().
-int32_t class_called(const std::string& name, const std::vector<std::string>& names) {
-  if (name.empty()) return -1;
+/// Returns the index of `name` in `names`. Without an exact match, accepts a unique match of the name_key().
+std::optional<int32_t> index_of_name(const std::string& name, const std::vector<std::string>& names) {
+  if (name.empty()) return std::nullopt;
   if (const auto found = std::ranges::find(names, utf8_text(normalized_name(name))); found != names.end())
     return static_cast<int32_t>(found - names.begin());
   const std::string key = name_key(name);
-  if (std::ranges::count(names, key, name_key) != 1) return -1;
+  if (std::ranges::count(names, key, name_key) != 1) return std::nullopt;
   return static_cast<int32_t>(std::ranges::find(names, key, name_key) - names.begin());
+}
+
+/// Returns `text` as an index, or nullopt unless all of it is a non-negative integer.
+std::optional<int32_t> parse_class_index(const std::string& text) {
+  int32_t index = 0;
+  const char* end = text.data() + text.size();
+  const std::from_chars_result parsed = std::from_chars(text.data(), end, index);
+  if (parsed.ec != std::errc() || parsed.ptr != end || index < 0) return std::nullopt;
+  return index;
 }
 
 void check_sample_count(int64_t count) {
   if (count < 1 || count > kMaxSamples)
     fail(ErrorCode::kUsage, "--count is {}, expected 1 to {}", count, format_count(kMaxSamples));
+}
+
+/// Draws `count` of the generator's labels from the class distribution of `data`, which --labels calls `name`.
+std::vector<int32_t> labels_like_dataset(const Dataset& data, const std::string& name, int64_t count, uint64_t seed,
+                                         const SamplingSpec& spec) {
+  const std::vector<int32_t> to_generator_label = data.label_mapping(spec.class_names, spec.classes);
+  if (to_generator_label.empty())
+    fail(ErrorCode::kUsage, "--labels is {}, which has {} classes, but the generator has {}", name,
+         data.classes() == spec.classes ? "other" : std::to_string(data.classes()),
+         spec.class_names.empty() ? std::to_string(spec.classes) : format_list(spec.class_names));
+  HostRandom random(seed, RandomStream::kSampling, kServerRandomId);
+  std::vector<int32_t> labels(count);
+  for (int32_t& label : labels) label = to_generator_label[data.labels()[random.randint(data.count())]];
+  return labels;
 }
 
 /// Returns `count` labels for one value of --labels: "" follows the class frequencies of the training data, "cycle"
@@ -110,36 +133,36 @@ std::vector<int32_t> labels_of(const std::string& choice, int64_t count, uint64_
     return labels;
   }
   const std::vector<std::string> names = names_of_classes(spec);
-  int32_t wanted = class_called(choice, names);
   if (choice.empty()) return spec.typical_labels(count);
-  if (wanted < 0 && choice == "cycle") {
+  // A class name takes precedence over the word "cycle", an index and a dataset.
+  if (const std::optional<int32_t> named = index_of_name(choice, names)) return std::vector<int32_t>(count, *named);
+  if (choice == "cycle") {
     for (size_t i = 0; i < labels.size(); ++i) labels[i] = static_cast<int32_t>(i % static_cast<size_t>(spec.classes));
     return labels;
   }
   // An index is accepted only if no class is named by a number, which would make it ambiguous.
   const bool takes_index = std::ranges::none_of(names, is_numeric_class);
-  if (wanted < 0 && takes_index) {
-    const char* end = choice.data() + choice.size();
-    const std::from_chars_result parsed = std::from_chars(choice.data(), end, wanted);
-    if (parsed.ptr != end) wanted = -1;
+  if (const std::optional<int32_t> index = parse_class_index(choice); takes_index && index) {
+    if (*index < spec.classes) return std::vector<int32_t>(count, *index);
+  } else if (const std::optional<DataSource> source = find_dataset(choice)) {
+    return labels_like_dataset(source->train, choice, count, seed, spec);
   }
-  if (const std::optional<DataSource> source = wanted < 0 ? find_dataset(choice) : std::nullopt) {
-    const Dataset& data = source->train;
-    const std::vector<int32_t> to_generator_label = data.label_mapping(spec.class_names, spec.classes);
-    if (to_generator_label.empty())
-      fail(ErrorCode::kUsage, "--labels is {}, which has {} classes, but the generator has {}", choice,
-           data.classes() == spec.classes ? "other" : std::to_string(data.classes()),
-           spec.class_names.empty() ? std::to_string(spec.classes) : format_list(spec.class_names));
-    HostRandom random(seed, RandomStream::kSampling, kServerRandomId);
-    for (int32_t& label : labels) label = to_generator_label[data.labels()[random.randint(data.count())]];
-    return labels;
+  fail(ErrorCode::kUsage,
+       "--labels is {}, expected cycle, a dataset with the same classes, or one of the classes {:.1000}{}", choice,
+       format_list(names, "or"), takes_index ? fmt::format(" (indices 0 to {})", spec.classes - 1) : "");
+}
+
+/// Parses one `item` of --attributes, NAME=VALUE or NAME, and returns the index in `names` and the value. A name alone
+/// means 1, and may itself contain "=", as in site=A. Throws Error(kUsage) for an unknown name.
+std::pair<int32_t, double> parse_attribute_item(const std::string& item, const std::vector<std::string>& names) {
+  if (const std::optional<int32_t> index = index_of_name(item, names)) return {*index, 1.0};
+  if (const size_t equals = item.rfind('='); equals != item.npos) {
+    const double value = parse_double(trimmed(item.substr(equals + 1)));
+    if (const std::optional<int32_t> index = index_of_name(trimmed(item.substr(0, equals)), names))
+      return {*index, value};
   }
-  if (wanted < 0 || wanted >= spec.classes)
-    fail(ErrorCode::kUsage,
-         "--labels is {}, expected cycle, a dataset with the same classes, or one of the classes {:.1000}{}", choice,
-         format_list(names, "or"), takes_index ? fmt::format(" (indices 0 to {})", spec.classes - 1) : "");
-  std::fill(labels.begin(), labels.end(), wanted);
-  return labels;
+  fail(ErrorCode::kUsage, "--attributes has \"{}\", but the generator has {}", item,
+       names.empty() ? "no attributes; remove it" : fmt::format("the attributes {:.1000}", format_list(names)));
 }
 
 /// Parses the value of --attributes, "NAME=VALUE,...", and returns the values by the attribute's index in `info`.
@@ -149,16 +172,7 @@ std::map<int64_t, double> parse_attributes(const std::string& text, const Annota
   std::map<int64_t, double> values;
   const std::vector<std::string> names = info.attribute_names();
   for (const std::string& item : split_list(text)) {
-    // A name alone means 1, and may itself contain "=", as in site=A.
-    int32_t index = class_called(item, names);
-    double value = 1;
-    if (const size_t sign = item.rfind('='); index < 0 && sign != item.npos) {
-      index = class_called(trimmed(item.substr(0, sign)), names);
-      value = parse_double(trimmed(item.substr(sign + 1)));
-    }
-    if (index < 0)
-      fail(ErrorCode::kUsage, "--attributes has \"{}\", but the generator has {}", item,
-           names.empty() ? "no attributes; remove it" : fmt::format("the attributes {:.1000}", format_list(names)));
+    const auto [index, value] = parse_attribute_item(item, names);
     const AnnotationInfo::Attribute& attribute = info.attributes[index];
     const bool is_valid = attribute.is_number ? std::abs(value) < 1e30 : value == 0 || value == 1;
     if (!is_valid)
@@ -169,8 +183,9 @@ std::map<int64_t, double> parse_attributes(const std::string& text, const Annota
                      attribute.low, attribute.high);
     // Attributes such as site=A and site=B one-hot encode the same column, so only one of them may be set.
     const std::string column = attribute.name.substr(0, attribute.name.find('=') + 1);  // "site=", or empty
-    for (const auto& [other, is_set] : values)
-      if (other != index && value == 1 && is_set == 1 && !column.empty() && names[other].starts_with(column))
+    const bool sets_one_hot = value == 1 && !column.empty();
+    for (const auto& [other, other_value] : values)
+      if (sets_one_hot && other != index && other_value == 1 && names[other].starts_with(column))
         fail(ErrorCode::kUsage, "--attributes has both {} and {}, but an image has only one of them; remove one",
              names[other], attribute.name);
     values[index] = value;
@@ -215,7 +230,8 @@ LabeledLatents interpolation_paths(Generator& generator, const LabeledLatents& i
   check_sample_count(count * steps);
   if (!has_latents_file) {
     LabeledLatents ends = inputs;
-    ends.latents.vectors = generator.draw_latents(inputs.labels, ~arguments.seed).vectors;
+    const uint64_t other_seed = ~arguments.seed;  // The same seed would draw the starts again.
+    ends.latents.vectors = generator.draw_latents(inputs.labels, other_seed).vectors;
     return interpolate(inputs, ends, steps);
   }
   const bool has_several_classes = std::ranges::count(inputs.labels, inputs.labels[0]) < count;
@@ -231,10 +247,10 @@ std::vector<int32_t> prepare_inputs(Generator& generator, const SamplingSpec& sp
                                     bool keeps_latents, const Frontend& frontend) {
   check_input_ranges(arguments);
   const bool has_latents_file = !arguments.latents.empty();
-  const bool needs_latents = has_latents_file || arguments.interpolate;
-  const bool has_latents = generator.members() == 1 && spec.latent > 0;
-  const bool lacks_latents = (needs_latents && !has_latents) || (arguments.truncation != 1 && spec.latent == 0);
-  if (lacks_latents)
+  const bool user_sets_latents = has_latents_file || arguments.interpolate;
+  const bool latents_determine_samples = generator.members() == 1 && spec.latent > 0;
+  const bool truncates = arguments.truncation != 1;
+  if ((user_sets_latents && !latents_determine_samples) || (truncates && spec.latent == 0))
     fail(ErrorCode::kUsage, "expected a generator whose samples follow from a latent vector, but {} {}",
          arguments.source, spec.latent == 0 ? "takes none" : "is a mixture of several generators");
 
@@ -243,17 +259,17 @@ std::vector<int32_t> prepare_inputs(Generator& generator, const SamplingSpec& sp
   if (inputs.labels.empty() || asks_for_classes(arguments))
     inputs.labels = choose_labels(arguments.labels, count, arguments.seed, spec);
   // Without a truncation layer, truncation scales the latent vectors, which is done below if they are set here.
-  const bool scales_given_latents = needs_latents && !generator.has_truncation_layer();
+  const bool scales_given_latents = user_sets_latents && !generator.has_truncation_layer();
   if (!scales_given_latents) generator.set_truncation(static_cast<float>(arguments.truncation));
-  const bool sets_latents = needs_latents || (keeps_latents && has_latents);
-  if (!sets_latents) return inputs.labels;
+  const bool stores_latents = user_sets_latents || (keeps_latents && latents_determine_samples);
+  if (!stores_latents) return inputs.labels;
 
   const Latents drawn = generator.draw_latents(inputs.labels, arguments.seed);
   if (!has_latents_file) inputs.latents.vectors = drawn.vectors;
   if (inputs.latents.attributes.empty()) inputs.latents.attributes = drawn.attributes;
   if (const int64_t steps = arguments.interpolate.value_or(0); steps > 0) {
     inputs = interpolation_paths(generator, inputs, count, arguments, frontend);
-    if (const ConditionSource source = spec.conditions)
+    if (const ConditionSource source = spec.conditions)  // All steps of a path share one condition.
       generator.set_conditions([source, steps](int64_t index, float* condition) { source(index / steps, condition); });
   }
   if (scales_given_latents)
@@ -350,8 +366,66 @@ Value translate_batch(const Model& model, const std::vector<const ConditionImage
   return model.outputs(inputs).front();
 }
 
+/// Returns the input of sample `first`, and those of the next samples that have the same size: `max_batch` at most, and
+/// none from sample `count` on. The samples take `images` in turn.
+std::vector<const ConditionImage*> equally_sized_inputs(const std::vector<ConditionImage>& images, int64_t first,
+                                                        int64_t max_batch, int64_t count) {
+  std::vector<const ConditionImage*> batch;
+  batch.push_back(&images[first % std::ssize(images)]);
+  for (int64_t sample = first + 1; sample < std::min(first + max_batch, count); ++sample) {
+    const ConditionImage& image = images[sample % std::ssize(images)];
+    if (image.shape != batch.front()->shape) break;
+    batch.push_back(&image);
+  }
+  return batch;
+}
+
+/// Encodes the model's output for the input called `name`. Throws Error(kRun) unless it is finite.
+EncodedImage encode_translation(const Value& output, const std::string& name, const SamplingSpec& spec) {
+  std::vector<float> planes = output.to_host(MemoryFormat::kChannelsFirst);
+  if (!std::ranges::all_of(planes, [](float value) { return std::isfinite(value); }))
+    fail(ErrorCode::kRun, "the model outputs NaN or infinite pixels for {}: its training has diverged", name);
+  return encode_sample(std::move(planes), spec);
+}
+
+/// Runs `model` on `count` samples, which take `images` in turn, and writes the results into the folder `out` under the
+/// names of the inputs. The files appear only when all are written.
+void write_translations(const std::string& out, const Model& model, SamplingSpec spec,
+                        const std::vector<ConditionImage>& images, int64_t count, const std::vector<float>& latents,
+                        const std::vector<int32_t>& labels, const Frontend& frontend) {
+  spec.condition_channels = 0;  // The files hold only the output.
+  AtomicFileGroup draft(out);
+  std::set<std::string> taken_names;
+  for (const ConditionImage& image : images) taken_names.insert(ascii_lower(image.name));
+  const auto input_of = [&](int64_t sample) -> const ConditionImage& { return images[sample % std::ssize(images)]; };
+  auto last_progress = std::chrono::steady_clock::now();
+  int64_t done = 0;
+  int64_t max_batch = 0;
+  while (done < count) {
+    const bool size_changes = done == 0 || input_of(done).shape != input_of(done - 1).shape;
+    if (size_changes) max_batch = translation_batch(*spec.network, input_of(done));
+    const Value translated =
+        translate_batch(model, equally_sized_inputs(images, done, max_batch, count), done, spec, latents, labels);
+    spec.sample = translated.shape();
+    for (const Value& output : translated.chunk(translated.batch())) {
+      const std::string& stem = input_of(done).name;
+      const EncodedImage file = encode_translation(output, stem, spec);
+      // If --count exceeds the number of images, they are used again, and the results get numbered names.
+      const int64_t round = done / std::ssize(images);
+      const std::string name = round == 0 ? stem : take_numbered_name(stem, round + 1, taken_names);
+      draft.write(name + file.suffix, file.bytes);
+      ++done;
+    }
+    if (const auto now = std::chrono::steady_clock::now(); now - last_progress > std::chrono::seconds(5)) {
+      frontend.print("agon: {} of {} images\n", format_count(done), format_count(count));
+      last_progress = now;
+    }
+  }
+  draft.commit();
+}
+
 /// Applies an image-to-image model to each image of arguments.conditions, and writes the results into the folder `out`
-/// under the names of the inputs. The files appear only when all are written.
+/// under the names of the inputs.
 void translate_into(const std::string& out, SampleArguments arguments, const Frontend& frontend) {
   const std::shared_ptr<Device> device = open_device(arguments.device);
   Generator generator = open_translator(device, arguments, frontend);
@@ -368,43 +442,8 @@ void translate_into(const std::string& out, SampleArguments arguments, const Fro
   if (spec.classes > 1 && !asks_for_classes(arguments))
     frontend.print("agon: the images get different classes; --labels sets one for all\n");
   const std::vector<int32_t> labels = prepare_inputs(generator, spec, arguments, /*keeps_latents=*/true, frontend);
-  const auto image_of = [&](int64_t sample) { return &images[sample % std::ssize(images)]; };
-
   const Model model = standalone_model(device, spec.network, generator.weights());
-  spec.condition_channels = 0;  // The files hold only the output.
-  AtomicFileGroup draft(out);
-  std::set<std::string> names;
-  for (const ConditionImage& image : images) names.insert(ascii_lower(image.name));
-  auto last_progress = std::chrono::steady_clock::now();
-  int64_t first = 0;  // the index of the next sample
-  int64_t max_batch = 0;
-  while (first < *arguments.count) {
-    // A batch holds consecutive images of the same size.
-    std::vector batch{image_of(first)};
-    if (first == 0 || batch[0]->shape != image_of(first - 1)->shape)
-      max_batch = translation_batch(*spec.network, *batch[0]);
-    const int64_t end = std::min(first + max_batch, *arguments.count);
-    for (int64_t i = first + 1; i < end && image_of(i)->shape == batch[0]->shape; ++i) batch.push_back(image_of(i));
-    const Value translated = translate_batch(model, batch, first, spec, generator.latents().vectors, labels);
-    spec.sample = translated.shape();
-    for (const Value& result : translated.chunk(translated.batch())) {
-      const std::string& stem = image_of(first)->name;
-      std::vector<float> planes = result.to_host(MemoryFormat::kChannelsFirst);
-      if (!std::ranges::all_of(planes, [](float value) { return std::isfinite(value); }))
-        fail(ErrorCode::kRun, "the model outputs NaN or infinite pixels for {}: its training has diverged", stem);
-      // If --count exceeds the number of images, they are used again, and the results get numbered names.
-      const int64_t round = first / std::ssize(images);
-      const std::string name = round == 0 ? stem : take_numbered_name(stem, round + 1, names);
-      const EncodedImage file = encode_sample(std::move(planes), spec);
-      draft.write(name + file.suffix, file.bytes);
-      ++first;
-    }
-    if (const auto now = std::chrono::steady_clock::now(); now - last_progress > std::chrono::seconds(5)) {
-      frontend.print("agon: {} of {} images\n", format_count(first), format_count(*arguments.count));
-      last_progress = now;
-    }
-  }
-  draft.commit();
+  write_translations(out, model, spec, images, *arguments.count, generator.latents().vectors, labels, frontend);
 }
 
 /// Opens --conditions, which is image files or a dataset, and returns a callback that provides the condition of each
@@ -433,6 +472,52 @@ ConditionSource read_conditions(const SampleArguments& arguments, const Sampling
     fail(ErrorCode::kData, "expected samples of {}{} in {}, got {}", spec.sample.text(),
          has_units ? "" : " or conditions of " + spec.condition()->text(), arguments.conditions, shape.text());
   return detail::conditions_of(rescale(data, spec.units).train, spec);
+}
+
+/// Throws Error(kUsage) if `out` cannot be written or would replace an input, or if flags for reading images are given
+/// without --conditions.
+void check_sample_request(const std::string& out, const SampleArguments& arguments, const Frontend& frontend) {
+  check_output_path(out);
+  check_not_overwriting(out, generator_file(arguments.source));
+  check_not_overwriting(out, arguments.latents);
+  const auto datasets = datasets_of(arguments.source, {arguments.conditions, arguments.labels.front()});
+  check_may_replace(out, frontend, datasets);
+  const auto grants_access = [&](const std::string& assignment) {
+    return std::ranges::count(frontend.rights, assignment) > 0;
+  };
+  // --follow-links and --root also apply to the run's own data, so they are allowed without --conditions.
+  const bool has_image_flags = !arguments.size.empty() || !std::ranges::all_of(arguments.reading, grants_access);
+  if (arguments.conditions.empty() && has_image_flags)
+    fail(ErrorCode::kUsage, "--size and the flags that read images apply only to --conditions; remove them");
+}
+
+/// Tells the user which class `label` is, if the value `choice` of --labels has selected it by its index.
+void explain_class_index(const std::string& choice, int32_t label, const SamplingSpec& spec, const Frontend& frontend) {
+  const std::vector<std::string> names = names_of_classes(spec);
+  const bool is_index = !index_of_name(choice, names) && !names.empty() && choice == std::to_string(label);
+  if (is_index) frontend.print("agon: --labels {} is the index, from 0, of the class \"{}\"\n", choice, names[label]);
+}
+
+/// Returns true if the value `choice` of --labels takes all classes in turn.
+bool cycles_through_classes(const std::string& choice, const SamplingSpec& spec) {
+  if (choice.empty()) return spec.class_frequencies.empty();
+  return choice == "cycle" && !index_of_name(choice, names_of_classes(spec));
+}
+
+/// Sets the frames of an animation or the columns of a grid, so that paths and classes line up in `count` samples.
+void arrange_samples(SampleOutput& output, const SampleArguments& arguments, const SamplingSpec& spec, int64_t count) {
+  const bool has_latents_file = !arguments.latents.empty();
+  if (arguments.interpolate && output.path.ends_with(".webp")) {
+    // The paths between given latent vectors join up, so they play in one tile. Random paths get a tile each.
+    output.frames = has_latents_file ? count : *arguments.interpolate;
+  } else if (arguments.interpolate) {
+    output.grid.columns = *arguments.interpolate;  // one path in each row
+  } else if (cycles_through_classes(arguments.labels.front(), spec) && spec.classes > 1 && !has_latents_file) {
+    // Each column shows one class, and the classes repeat until the grid is nearly square.
+    constexpr int64_t kMaxClassColumns = 50;
+    const int64_t cycle = std::min<int64_t>(spec.classes, kMaxClassColumns);
+    output.grid.columns = cycle * std::max<int64_t>(1, std::llround(std::sqrt(count) / cycle));
+  }
 }
 
 }  // namespace
@@ -588,50 +673,28 @@ SamplingSpec export_onnx(const std::string& source, const std::string& out, cons
 }
 
 void sample_into(const std::string& out, const SampleArguments& arguments, const Frontend& frontend) {
-  check_output_path(out);
-  check_not_overwriting(out, generator_file(arguments.source));
-  check_not_overwriting(out, arguments.latents);
-  const auto datasets = datasets_of(arguments.source, {arguments.conditions, arguments.labels.front()});
-  check_may_replace(out, frontend, datasets);
-  const auto grants_access = [&](const std::string& assignment) {
-    return std::ranges::count(frontend.rights, assignment) > 0;
-  };
-  // --follow-links and --root also apply to the run's own data, so they are allowed without --conditions.
-  const bool has_image_flags = !arguments.size.empty() || !std::ranges::all_of(arguments.reading, grants_access);
-  if (arguments.conditions.empty() && has_image_flags)
-    fail(ErrorCode::kUsage, "--size and the flags that read images apply only to --conditions; remove them");
-  if (out.ends_with('/') && !arguments.interpolate && holds_image_files(arguments.conditions))
-    return translate_into(out, arguments, frontend);
+  check_sample_request(out, arguments, frontend);
+  const bool translates_files = out.ends_with('/') && !arguments.interpolate && holds_image_files(arguments.conditions);
+  if (translates_files) return translate_into(out, arguments, frontend);
+
   Generator generator = open_for_sampling(open_device(arguments.device), arguments, frontend);
   SamplingSpec spec = as_written(generator.spec(), arguments);
-  if ((out.ends_with(".png") || out.ends_with(".webp")) && !spec.has_foreground_classes())
-    spec.class_frequencies.clear();  // A grid shows every class.
-  const std::vector<int32_t> labels = prepare_inputs(generator, spec, arguments, out.ends_with(".npz"), frontend);
+  const bool is_grid = out.ends_with(".png") || out.ends_with(".webp");
+  if (is_grid && !spec.has_foreground_classes()) spec.class_frequencies.clear();  // A grid shows every class.
+  const std::vector<int32_t> labels =
+      prepare_inputs(generator, spec, arguments, /*keeps_latents=*/out.ends_with(".npz"), frontend);
   const int64_t count = std::ssize(labels);
-  const std::string& choice = arguments.labels.front();
-  const std::vector<std::string> names = names_of_classes(spec);
-  const bool is_name = class_called(choice, names) >= 0;
-  const bool cycles = choice.empty() ? spec.class_frequencies.empty() : !is_name && choice == "cycle";
-  const bool is_index = !is_name && !names.empty() && choice == std::to_string(labels.front());
-  if (is_index)
-    frontend.print("agon: --labels {} is the index, from 0, of the class \"{}\"\n", choice, names[labels.front()]);
+  explain_class_index(arguments.labels.front(), labels.front(), spec, frontend);
 
   SampleOutput output{out, arguments.layout};
   output.latents = kept_latents(generator);
-  if (arguments.interpolate && out.ends_with(".webp")) {
-    output.frames = arguments.latents.empty() ? *arguments.interpolate : count;
-  } else if (arguments.interpolate) {
-    output.grid.columns = *arguments.interpolate;
-  } else if (cycles && spec.classes > 1 && arguments.latents.empty()) {
-    // Each column shows one class, and the classes repeat until the grid is nearly square.
-    const int64_t cycle = std::min<int64_t>(spec.classes, 50);
-    output.grid.columns = cycle * std::max<int64_t>(1, std::llround(std::sqrt(count) / cycle));
-  }
+  arrange_samples(output, arguments, spec, count);
   check_output(output, spec, count, frontend);
-  const Dataset samples =
-      generate_samples(generator, labels, arguments.seed, !keeps_source_values(out), "samples of " + arguments.source);
+  const Dataset samples = generate_samples(generator, labels, arguments.seed, /*eight_bit=*/!keeps_source_values(out),
+                                           "samples of " + arguments.source);
   warn_of_rejections(labels, samples, spec, arguments, frontend);
-  if (spec.classes > 0 && samples.labels() != labels) output.latent_labels = labels;
+  const bool teacher_has_relabeled = spec.classes > 0 && samples.labels() != labels;
+  if (teacher_has_relabeled) output.latent_labels = labels;
   write_samples(output, samples, spec, frontend);
 }
 

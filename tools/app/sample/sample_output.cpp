@@ -309,35 +309,12 @@ std::vector<T> channels_last(const T* planes, const Dataset& like) {
   return values;
 }
 
-/// Writes samples as an .npy or .npz file. In an .npz file, the samples and labels are called `arr_0` and `arr_1`, or
-/// `images` and `labels` if there are also masks, attributes or soft labels.
-/// Plain images are stored as [N, H, W, C], annotated images and volumes as [N, C, H, W], and float data in the shape
-/// of the training array.
-void write_numpy(const SampleOutput& output, const Dataset& samples, const SamplingSpec& spec,
-                 const Frontend& frontend) {
+/// Writes an .npz file with `values`, the array of `samples`, and with their labels, annotations, latent vectors and
+/// provenance.
+void write_sample_archive(const SampleOutput& output, const NumpyArray& values, const Dataset& samples,
+                          const SamplingSpec& spec) {
   const Annotations& annotations = samples.annotations();
   const int64_t count = samples.count();
-  NumpyArray values{is_annotated(samples) ? "images" : "arr_0",
-                    samples.is_float() ? "<f4" : "|u1",
-                    {samples.channels(), samples.height(), samples.width()}};
-  std::vector<float> floats = samples.is_float() ? denormalize(samples) : std::vector<float>();
-  std::span<const uint8_t> pixels(samples.images(), samples.is_float() ? 0 : count * samples.values_per_item());
-  std::vector<uint8_t> interleaved;
-  if (generates_floats(spec)) {
-    values.shape = spec.units.empty() ? std::vector{samples.channels()} : spec.units.shape;
-  } else if (!is_annotated(samples) && !is_volume(spec)) {
-    values.shape = {samples.height(), samples.width(), samples.channels()};
-    if (samples.is_float())
-      floats = channels_last(floats.data(), samples);
-    else
-      pixels = interleaved = channels_last(samples.images(), samples);
-  }
-  values.shape.insert(values.shape.begin(), count);
-  values.elements = samples.is_float() ? std::as_bytes(std::span(floats)) : std::as_bytes(pixels);
-  if (output.path.ends_with(".npy")) {
-    note_omitted_arrays(output.path, samples, frontend);
-    return write_npy(output.path, values);
-  }
   std::vector<NumpyArray> arrays{values};
   std::deque<std::u32string> texts;  // owns the strings that `arrays` point to; a deque never moves them
   const auto add_texts = [&](const char* name, const std::vector<std::string>& strings) {
@@ -368,6 +345,35 @@ void write_numpy(const SampleOutput& output, const Dataset& samples, const Sampl
     arrays.push_back({"latent_labels", "<i4", {count}, std::as_bytes(output.latent_labels)});
   if (!spec.provenance.empty()) add_texts("provenance", {spec.provenance});
   write_npz(output.path, arrays);
+}
+
+/// Writes samples as an .npy or .npz file. In an .npz file, the samples and labels are called `arr_0` and `arr_1`, or
+/// `images` and `labels` if there are also masks, attributes or soft labels.
+/// Plain images are stored as [N, H, W, C], annotated images and volumes as [N, C, H, W], and float data in the shape
+/// of the training array.
+void write_numpy(const SampleOutput& output, const Dataset& samples, const SamplingSpec& spec,
+                 const Frontend& frontend) {
+  const int64_t count = samples.count();
+  NumpyArray values{is_annotated(samples) ? "images" : "arr_0",
+                    samples.is_float() ? "<f4" : "|u1",
+                    {samples.channels(), samples.height(), samples.width()}};
+  std::vector<float> floats = samples.is_float() ? denormalize(samples) : std::vector<float>();
+  std::span<const uint8_t> pixels(samples.images(), samples.is_float() ? 0 : count * samples.values_per_item());
+  std::vector<uint8_t> interleaved;
+  if (generates_floats(spec)) {
+    values.shape = spec.units.empty() ? std::vector{samples.channels()} : spec.units.shape;
+  } else if (!is_annotated(samples) && !is_volume(spec)) {
+    values.shape = {samples.height(), samples.width(), samples.channels()};
+    if (samples.is_float())
+      floats = channels_last(floats.data(), samples);
+    else
+      pixels = interleaved = channels_last(samples.images(), samples);
+  }
+  values.shape.insert(values.shape.begin(), count);
+  values.elements = samples.is_float() ? std::as_bytes(std::span(floats)) : std::as_bytes(pixels);
+  if (!output.path.ends_with(".npy")) return write_sample_archive(output, values, samples, spec);
+  note_omitted_arrays(output.path, samples, frontend);
+  write_npy(output.path, values);
 }
 
 /// Throws Error(kUsage) if `output` is a folder that cannot hold samples of `spec`.

@@ -97,26 +97,31 @@ bool may_hold_images(const std::filesystem::path& file) {
   return !kHarmless.contains(file.extension()) && !kHarmless.contains(file.filename());
 }
 
+/// Returns the files among the samples at `path` that the reader may not have read. `raw` is what it has returned.
+std::vector<SkippedFile> unread_sample_files(const std::string& path, const RawSource& raw) {
+  if (!std::filesystem::is_directory(path)) return raw.skipped;
+  const std::string kind = detect_format(path).kind;
+  const bool reports_skipped_files = kind == "folder" || kind == "npy-folder";
+  if (reports_skipped_files) return raw.skipped;
+  // For other formats, every file counts as unread, except for one top-level array file per stem in "arrays".
+  const FileTree tree = open_file_tree(path);
+  std::vector<SkippedFile> unread = tree.skipped;
+  std::set<std::filesystem::path> stems;
+  for (const FileTree::File& entry : tree.files) {
+    const std::filesystem::path file(entry.path);
+    const bool is_array = std::set<std::string>{".npy", ".npz", ".h5", ".hdf5"}.contains(file.extension());
+    bool is_read = false;
+    if (kind == "arrays" && is_array && !file.has_parent_path()) is_read = stems.insert(file.stem()).second;
+    if (!is_read) unread.push_back({tree.prefix + entry.path, "not known to be read"});
+  }
+  return unread;
+}
+
 /// Adds a sentence to `doubts` for each part of the samples at `path` that the audit will not see, such as skipped
 /// files or a test split, because copies could hide there. `raw` is what the reader has returned. Also logs the
 /// reader's findings.
 void note_unread_samples(const std::string& path, const RawSource& raw, std::vector<std::string>& doubts) {
-  std::vector<SkippedFile> unread = raw.skipped;
-  // Only the two folder readers report the files that they skip. For other formats, every file counts as unread, except
-  // for one top-level array file per stem in the format "arrays".
-  if (std::filesystem::is_directory(path))
-    if (const std::string& kind = detect_format(path).kind; kind != "folder" && kind != "npy-folder") {
-      const FileTree tree = open_file_tree(path);
-      unread = tree.skipped;
-      std::set<std::filesystem::path> stems;
-      for (const FileTree::File& entry : tree.files) {
-        const std::filesystem::path file(entry.path);
-        const bool is_array = std::set<std::string>{".npy", ".npz", ".h5", ".hdf5"}.contains(file.extension());
-        bool is_read = false;
-        if (kind == "arrays" && is_array && !file.has_parent_path()) is_read = stems.insert(file.stem()).second;
-        if (!is_read) unread.push_back({tree.prefix + entry.path, "not known to be read"});
-      }
-    }
+  std::vector<SkippedFile> unread = unread_sample_files(path, raw);
   std::erase_if(unread, [](const SkippedFile& file) { return !may_hold_images(file.name); });
   if (!unread.empty()) {
     log_warning("{} was not audited ({}){}", unread.front().name, unread.front().reason,
@@ -166,6 +171,29 @@ Dataset with_listed_soft_labels(const Dataset& samples, const std::string& folde
   return samples;
 }
 
+/// Returns options that read the samples at `source` in the format of the `real` data, which were read with `like`.
+ReadOptions options_for_samples(const std::string& source, const Dataset& real, const ReadOptions& like) {
+  ReadOptions options{.resize = like.resize,
+                      .skip_bad = like.skip_bad,
+                      .slice_axis = like.slice_axis,
+                      .reads_generated_samples = true,
+                      .follow_links = like.follow_links,
+                      .keeps_rgb = true};
+  // Image files are resized to match the real images. Arrays keep their shape.
+  if (!real.is_points() && detect_format(source).kind != "arrays") {
+    options.size = real.height();
+    options.width = real.width();
+    options.channels = real.channels() == 4 ? 4 : 0;  // 0 keeps gray or RGB, which with_channels() converts later.
+  }
+  const PixelInfo& real_pixels = real.pixel_info();
+  const bool has_volumes = real_pixels.depth > 0;  // Their slices are stored as channels.
+  if (has_volumes && detect_format(source).kind == "folder") options.depth = real.channels();
+  if (real_pixels.slice_axis != PixelInfo().slice_axis) options.slice_axis = real_pixels.slice_axis;
+  if (real_pixels.window && !options.windows_each_file() && needs_window(source, options))
+    options.window = *real_pixels.window;
+  return options;
+}
+
 /// Returns true if the packed file at `path` has tensors that read_packed() ignores.
 bool has_other_tensors(const std::string& path) {
   const SafetensorsFile file = SafetensorsFile::open(path);
@@ -188,31 +216,17 @@ bool holds_generator(const std::string& source) {
 std::optional<Dataset> load_samples(const std::string& source, const Dataset& real, const ReadOptions& like,
                                     std::vector<std::string>* doubts) {
   if (holds_generator(source)) return std::nullopt;
-  ReadOptions options{.resize = like.resize,
-                      .skip_bad = like.skip_bad,
-                      .slice_axis = like.slice_axis,
-                      .reads_generated_samples = true,
-                      .follow_links = like.follow_links,
-                      .keeps_rgb = true};
-  // Image files are resized to match the real images. Arrays keep their shape.
-  if (!real.is_points() && detect_format(source).kind != "arrays") {
-    options.size = real.height();
-    options.width = real.width();
-    options.channels = real.channels() == 4 ? 4 : 0;
-  }
-  const PixelInfo& real_pixels = real.pixel_info();
-  if (real_pixels.depth > 0 && detect_format(source).kind == "folder") options.depth = real.channels();
-  if (real_pixels.slice_axis != PixelInfo().slice_axis) options.slice_axis = real_pixels.slice_axis;
-  const std::optional<Window> window = real_pixels.window;
-  if (window && !options.windows_each_file() && needs_window(source, options)) options.window = *window;
+  ReadOptions options = options_for_samples(source, real, like);
   const bool is_packed = is_packed_file(source, options);
   if (doubts && is_packed && has_other_tensors(source))
     doubts->push_back("The samples come with other tensors, which were not audited. Remove them.");
   if (doubts && !is_packed) options.on_read = [&](const RawSource& raw) { note_unread_samples(source, raw, *doubts); };
-  const DataSource splits = load_data(is_synthetic(source) ? "./" + source : source, /*seed=*/1, options);
+  // A source such as "ring" is a file here, and not the built-in dataset.
+  const std::string path = is_synthetic(source) ? "./" + source : source;
+  const DataSource splits = load_data(path, /*seed=*/1, options);
   const Dataset samples = doubts ? with_listed_soft_labels(splits.train, source, *doubts) : splits.train;
-  if (!real.is_float()) return with_channels(as_pixels(samples, window, doubts), real.channels());
-  if (samples.is_float()) warn_about_pixels(real_pixels, real.name(), samples.pixel_info(), source);
+  if (!real.is_float()) return with_channels(as_pixels(samples, real.pixel_info().window, doubts), real.channels());
+  if (samples.is_float()) warn_about_pixels(real.pixel_info(), real.name(), samples.pixel_info(), source);
   return samples.is_float() ? rescale(samples, units_of(real)) : samples;
 }
 

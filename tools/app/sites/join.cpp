@@ -73,7 +73,7 @@ void apply_admin_policy(const AdminPolicy& policy, JoinArguments& arguments, con
     fail(ErrorCode::kUsage, "{} requires TLS; pass --cert, --key and --ca", path);
   std::vector<std::string> changes;
   const auto cap = [&](const char* flag, auto& value, const auto& limit) {
-    if (!limit || (std::optional(value).has_value() && value <= *limit)) return;
+    if (!limit || value <= *limit) return;
     value = *limit;
     changes.push_back(fmt::format("{} {}", flag, *limit));
   };
@@ -128,6 +128,16 @@ struct ModelSaver final : Observer {
   std::string generator;  ///< the path of the first model
 };
 
+/// Describes the failed attempts to reach the server since the site was last connected.
+struct ServerOutage {
+  std::chrono::steady_clock::time_point start = std::chrono::steady_clock::now();
+  std::string last_error;
+  std::string last_printed_error;
+};
+
+/// Returns true if the site is joining a run that is already training.
+bool joins_in_progress(const JoinResponse& response) { return response.iteration >= 0; }
+
 /// Runs one site's side of a run: agrees to the settings, trains, and reconnects when the connection breaks.
 class SiteSession {
  public:
@@ -173,47 +183,13 @@ class SiteSession {
 
   /// Joins the run. Waits for a server that is not up yet, and reconnects after every network failure or restart.
   JoinResult join() {
-    using Clock = std::chrono::steady_clock;
-    constexpr std::chrono::hours kReconnectTime(24);
     check_formats(arguments_.out);
     open_status();
-    Clock::time_point waiting_since = Clock::now();
-    std::string last_error;
-    std::string last_printed;
-    for (Clock::time_point next_attempt;; std::this_thread::sleep_until(next_attempt)) {
-      next_attempt = Clock::now() + std::chrono::seconds(1);  // at most one attempt per second
-      std::optional<JoinResponse> response;
-      try {
-        json metadata = parse_json(site_.metadata.to_json());
-        if (offer_) metadata["run"] = offer_->run_id;  // lets the server refuse before this site takes a slot
-        response = join_server(address_, {site_.metadata.site, json_text(metadata)},
-                               [this](const std::string& payload) { on_accepted(payload); });
-      } catch (const RootFailure&) {  // disconnected while waiting for the other sites
-      } catch (const RunEnded&) {
-        throw;
-      } catch (const Error& error) {
-        monitor_->set_connected(false);
-        const bool is_transient =
-            dynamic_cast<const ServerUnreachable*>(&error) || (offer_ && error.code() == ErrorCode::kRun);
-        if (!is_transient || Clock::now() - waiting_since > kReconnectTime) throw;
-        // Print each error once. After the site has been accepted, a single failed attempt is not worth a message.
-        const bool persists = last_error == error.what() || !offer_;
-        last_error = error.what();
-        if (persists && last_printed != last_error) {
-          last_printed = last_error;
-          frontend_.print(
-              "agon: {}; trying again for 24 hours (press Ctrl-C to give up); if the run has ended, ask its operator "
-              "for the generator\n",
-              one_line(last_error));
-        }
-        continue;
-      }
-      if (const auto result = response ? train(*response) : std::nullopt) return *result;
-      response.reset();  // the server must see that the old connection is closed
-      monitor_->set_connected(false);
-      waiting_since = Clock::now();
-      last_error = last_printed = "";
-      frontend_.print("agon: lost the connection to the server; reconnecting (press Ctrl-C to give up)\n");
+    ServerOutage outage;
+    while (true) {
+      const auto next_attempt = std::chrono::steady_clock::now() + std::chrono::seconds(1);
+      if (const std::optional<JoinResult> result = connect_and_train(outage)) return *result;
+      std::this_thread::sleep_until(next_attempt);
     }
   }
 
@@ -224,6 +200,59 @@ class SiteSession {
   }
 
  private:
+  /// Makes one attempt to join and finish the run. Returns nullopt if the site should try again.
+  std::optional<JoinResult> connect_and_train(ServerOutage& outage) {
+    std::optional<JoinResponse> response;
+    try {
+      response = request_to_join();
+    } catch (const RootFailure&) {  // disconnected while waiting for the other sites
+    } catch (const RunEnded&) {
+      throw;
+    } catch (const Error& error) {
+      monitor_->set_connected(false);
+      if (!should_retry(error, outage)) throw;
+      report_failed_attempt(error, outage);
+      return std::nullopt;
+    }
+    if (response) {
+      if (std::optional<JoinResult> result = train(*response)) return result;
+    }
+    response.reset();  // the server must see that the old connection is closed
+    monitor_->set_connected(false);
+    outage = ServerOutage();
+    frontend_.print("agon: lost the connection to the server; reconnecting (press Ctrl-C to give up)\n");
+    return std::nullopt;
+  }
+
+  /// Asks the server to take part, and blocks until the run starts.
+  JoinResponse request_to_join() {
+    json metadata = parse_json(site_.metadata.to_json());
+    if (offer_) metadata["run"] = offer_->run_id;  // lets the server refuse before this site takes a slot
+    return join_server(address_, {site_.metadata.site, json_text(metadata)},
+                       [this](const std::string& payload) { on_accepted(payload); });
+  }
+
+  /// Returns true if `error` may pass, and the `outage` has not yet lasted for a day.
+  bool should_retry(const Error& error, const ServerOutage& outage) const {
+    constexpr std::chrono::hours kReconnectTime(24);
+    const bool was_accepted = offer_.has_value();
+    const bool is_transient =
+        dynamic_cast<const ServerUnreachable*>(&error) || (was_accepted && error.code() == ErrorCode::kRun);
+    return is_transient && std::chrono::steady_clock::now() - outage.start <= kReconnectTime;
+  }
+
+  /// Prints each error once. After the site has been accepted, a single failed attempt is not worth a message.
+  void report_failed_attempt(const Error& error, ServerOutage& outage) const {
+    const bool is_worth_printing = !offer_ || outage.last_error == error.what();
+    outage.last_error = error.what();
+    if (!is_worth_printing || outage.last_printed_error == outage.last_error) return;
+    outage.last_printed_error = outage.last_error;
+    frontend_.print(
+        "agon: {}; trying again for 24 hours (press Ctrl-C to give up); if the run has ended, ask its operator "
+        "for the generator\n",
+        one_line(outage.last_error));
+  }
+
   std::string request_part(const ModelRequest& request) const {
     return join_server(address_, {site_.metadata.site, request.to_json(), /*participates=*/false}).payload;
   }
@@ -262,16 +291,18 @@ class SiteSession {
   /// Obtains the run manifest, checks it against the site's consent and resource limits, and returns the run's setup. A
   /// site that joins a run in progress has received the manifest with the offer; otherwise the server broadcasts it.
   RunSetup accept_run(const JoinResponse& response) {
-    if (response.iteration >= 0 && !offer_->manifest)
+    if (joins_in_progress(response) && !offer_->manifest)
       fail(ErrorCode::kData, "expected a run manifest for a run in progress, got none; contact the server's operator");
-    const RunManifest manifest = response.iteration >= 0 ? *offer_->manifest : receive_manifest(*response.processes);
+    const RunManifest manifest =
+        joins_in_progress(response) ? *offer_->manifest : receive_manifest(*response.processes);
     RunSetup run = make_run_setup(manifest, site_, response.processes->rank(), arguments_.device);
     if (const int ranks = response.processes->size(); ranks != 1 + std::ssize(manifest.sites))
       fail(ErrorCode::kData,
            "expected a server and {} sites, as in the run manifest, got {} ranks; contact the server's operator",
            manifest.sites.size(), ranks);
     consent_.accept_manifest(manifest, run.settings);
-    if (!cost_) {
+    const bool is_first_connection = !cost_;
+    if (is_first_connection) {
       log_.write("consent", {{"run", offer_->run_id},
                              {"settings_hash", settings_hash(offer_->settings)},
                              {"settings", parse_toml(run.settings.to_toml(), "the run's settings")}});
@@ -302,7 +333,7 @@ class SiteSession {
     Trainer trainer(run.settings, run.data, response.processes);
     if (main_program()) trainer.context().world().loop().allowed_outgoing = cost_->outgoing;
     trainer.set_checkpoint_folder(folder);
-    if (response.iteration >= 0)
+    if (joins_in_progress(response))
       trainer.rejoin_at(response.iteration);
     else if (run.resumes)
       trainer.resume();
@@ -347,6 +378,31 @@ class SiteSession {
   std::optional<SiteCost> cost_;
 };
 
+/// Makes all further files of this process private to the user, because checkpoints reveal training data. Creates the
+/// cache folder first, because that may be shared.
+void make_new_files_private() {
+  if (const std::string cache = cache_folder(); !cache.empty()) {
+    try {
+      make_folder(cache);
+    } catch (const Error&) {  // Code that needs the cache deals with its absence.
+    }
+  }
+  umask(077);
+}
+
+/// Returns work(session), and converts the errors that the server causes into those that a site reports.
+template <class Work>
+auto with_site_errors(SiteSession& session, const Work& work) {
+  try {
+    return work(session);
+  } catch (const RunEnded& error) {
+    throw Error(ErrorCode::kUsage, error.what());  // like a refusal, so that no service manager restarts the site
+  } catch (const InvalidState& error) {
+    fail(ErrorCode::kData, "{}; the server is faulty or has been modified, contact its operator before joining again",
+         error.what());
+  }
+}
+
 /// Sets up a site, and returns work(session). Applies the administrator's policy, loads the data, opens the audit log,
 /// and starts the watchdogs for memory and disk. An Error from `work` is written to the audit log and rethrown.
 template <class Work>
@@ -356,12 +412,7 @@ auto with_session(JoinArguments arguments, const Frontend& frontend, bool check_
   if (arguments.limits.threads == 0) arguments.limits.threads = std::max(1, available_cores() / 2);
   apply_admin_policy(AdminPolicy::load(), arguments, frontend);
   check_join_arguments(arguments, address);
-  if (const std::string cache = cache_folder(); !cache.empty())
-    try {  // before umask(), because the cache may be shared
-      make_folder(cache);
-    } catch (const Error&) {
-    }
-  umask(077);  // checkpoints are private
+  make_new_files_private();
   const auto monitor =
       std::make_shared<StatusMonitor>(frontend, "site", arguments.server, check_only ? "" : arguments.metrics);
   Site site = load_site(arguments.data, arguments.name, data_options(arguments.reading));
@@ -382,14 +433,7 @@ auto with_session(JoinArguments arguments, const Frontend& frontend, bool check_
       "disk", arguments.limits.disk, [&] { return audit_log_bytes(arguments.out); }, log, frontend);
   return monitor->watch([&] {
     try {
-      try {
-        return work(session);
-      } catch (const RunEnded& error) {
-        throw Error(ErrorCode::kUsage, error.what());  // like a refusal, so that no service manager restarts the site
-      } catch (const InvalidState& error) {
-        fail(ErrorCode::kData,
-             "{}; the server is faulty or has been modified, contact its operator before joining again", error.what());
-      }
+      return with_site_errors(session, work);
     } catch (const Error& error) {
       session.record_error(error);
       throw Error(error.code(), one_line(error.what()));  // it may quote the server

@@ -105,6 +105,19 @@ void check_own_placement(const RunSetup& run, const DatasetMetadata& own, int ra
   }
 }
 
+/// Returns the rank of each worker of `pooled`. Rank 0 is the server, and `sites` follow in their order.
+std::vector<int64_t> ranks_of_site_workers(const Sites& pooled, const std::vector<DatasetMetadata>& sites) {
+  std::map<std::string, int64_t> rank_of_site;
+  for (const DatasetMetadata& site : sites) {
+    const int64_t rank = std::ssize(rank_of_site) + 1;
+    rank_of_site[site.site] = rank;
+  }
+  std::vector<int64_t> ranks;
+  for (const DatasetMetadata& site : pooled.metadata())
+    ranks.insert(ranks.end(), site.workers.size(), rank_of_site[site.site]);
+  return ranks;
+}
+
 /// Raises the argument `classes` of every layer in `layers`, including nested ones, to at least `classes`.
 void raise_class_count(nlohmann::json& layers, int64_t classes) {
   if (!layers.is_structured()) return;
@@ -130,7 +143,7 @@ void check_usable(const Settings& settings, const std::vector<DatasetMetadata>& 
   const DataSource data = sites_data_source(remote_sites(sites), eval_data ? &*eval_data : nullptr);
   try {
     const DataShape shape = shape_of(data);
-    const Settings resolved = auto_config(with_class_count(settings, shape.classes), shape);
+    auto_config(with_class_count(settings, shape.classes), shape);  // Throws if it finds no settings for these data.
     check_site_shards(*data.sites);
   } catch (const Error& error) {
     throw Error(ErrorCode::kData, error.what());
@@ -159,12 +172,8 @@ RunManifest RunManifest::from_json(const std::string& text) try {
 }
 
 Settings resolve_for_sites(const Settings& settings, const std::vector<DatasetMetadata>& sites) {
-  std::map<std::string, int64_t> ranks;
-  for (const DatasetMetadata& site : sites) ranks[site.site] = std::ssize(ranks) + 1;
   const DataSource data = sites_data_source(remote_sites(sites), nullptr);
-  std::vector<int64_t> worker_ranks;
-  for (const DatasetMetadata& site : data.sites->metadata())
-    worker_ranks.insert(worker_ranks.end(), site.workers.size(), ranks[site.site]);
+  const std::vector<int64_t> worker_ranks = ranks_of_site_workers(*data.sites, sites);
   const DataShape shape = shape_of(data);
   Settings resolved = with_class_count(settings, shape.classes);
   resolved.set_text("generator.init_from", "");  // Sites must arrive at the same networks without this file.

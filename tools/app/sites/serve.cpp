@@ -86,36 +86,9 @@ class SiteRegistry {
     }
     const DatasetMetadata site = DatasetMetadata::from_json(request.metadata);
     check_request(request, site);
-    if (request.participates) connected_.insert(request.name);
-    // With --late, a check before the start reserves a slot, which the site can take after the start.
-    const bool joins_late =
-        !request.participates && !request.run_started && late_ > 0 && !connected_.contains(request.name);
-    if (request.participates || joins_late) known_[request.name] = site;
-    if (joins_late) may_join_late_.insert(request.name);
-    const char* outcome = "passed the check";
-    if (request.participates)
-      outcome = "connected";
-    else if (joins_late)
-      outcome = "may join late";
-    log(fmt::format("site {} {}: {}", request.name, outcome, describe_site(site)));
-    if (request.participates && !request.run_started) {
-      monitor_->on_site_connected(site);
-      log_awaited();
-    }
-    constexpr size_t kMaxLoggedBytes = 4096;
-    const std::string text = site.to_json();
-    audit_.write(request.participates ? "accepted" : "checked",
-                 {{"peer", request.name},
-                  {"metadata", text.size() <= kMaxLoggedBytes ? parse_json(text) : json(describe_site(site))}});
-    RunOffer offer = offer_;
-    if (request.run_started) {
-      offer.manifest = cached_manifest();
-    } else if (!request.participates) {
-      for (const auto& [name, other] : known_)
-        if (name != request.name) offer.others.push_back(other);
-      offer.missing_sites = std::max<int64_t>(0, arguments_.sites - 1 - std::ssize(offer.others));
-    }
-    return offer.to_json();
+    admit(request, site);
+    audit_admission(request, site);
+    return offer_for(request).to_json();
   }
   /// Handles a site that disconnects before the run starts. Returns whether it may still join late.
   bool on_leave(const std::string& name) {
@@ -141,6 +114,47 @@ class SiteRegistry {
   }
 
  private:
+  /// Gives a slot to a site that takes part. With --late, a check before the start reserves a slot too, which the site
+  /// can take after the start.
+  void admit(const JoinRequest& request, const DatasetMetadata& site) {
+    const bool reserves_slot = late_ > 0 && !request.run_started && !connected_.contains(request.name);
+    const char* outcome = "passed the check";
+    if (request.participates) {
+      connected_.insert(request.name);
+      known_[request.name] = site;
+      outcome = "connected";
+    } else if (reserves_slot) {
+      known_[request.name] = site;
+      may_join_late_.insert(request.name);
+      outcome = "may join late";
+    }
+    log(fmt::format("site {} {}: {}", request.name, outcome, describe_site(site)));
+    if (request.participates && !request.run_started) {
+      monitor_->on_site_connected(site);
+      log_awaited();
+    }
+  }
+  /// Writes an accepted request to the audit log. Long metadata are summarized, so that a site cannot flood the log.
+  void audit_admission(const JoinRequest& request, const DatasetMetadata& site) const {
+    constexpr size_t kMaxLoggedBytes = 4096;
+    const std::string text = site.to_json();
+    audit_.write(request.participates ? "accepted" : "checked",
+                 {{"peer", request.name},
+                  {"metadata", text.size() <= kMaxLoggedBytes ? parse_json(text) : json(describe_site(site))}});
+  }
+  /// Returns the offer for an accepted request. After the start, it has the manifest. Before, a site that only checks
+  /// gets the other sites' metadata instead, from which it estimates its costs.
+  RunOffer offer_for(const JoinRequest& request) {
+    RunOffer offer = offer_;
+    if (request.run_started) {
+      offer.manifest = cached_manifest();
+    } else if (!request.participates) {
+      for (const auto& [name, other] : known_)
+        if (name != request.name) offer.others.push_back(other);
+      offer.missing_sites = std::max<int64_t>(0, arguments_.sites - 1 - std::ssize(offer.others));
+    }
+    return offer;
+  }
   /// Throws Error if the server rejects the `request` of `site`.
   void check_request(const JoinRequest& request, const DatasetMetadata& site) {
     if (std::ssize(site.workers) > kMaxWorkersPerSite)
@@ -156,7 +170,13 @@ class SiteRegistry {
            request.name);
     check_classes(site);
     if (!request.run_started) check_fits(site, request.participates);
-    if ((request.run_started || !previous_.empty()) && !known_.contains(request.name))
+    check_unchanged_since_start(request, site);
+    if (request.participates) check_may_connect_now(request);
+  }
+  /// Throws Error if the run has started or is being resumed, and `site` is new to it or has other data than before.
+  void check_unchanged_since_start(const JoinRequest& request, const DatasetMetadata& site) const {
+    const bool has_fixed_sites = request.run_started || !previous_.empty();
+    if (has_fixed_sites && !known_.contains(request.name))
       fail(ErrorCode::kUsage, "the run has started without site {}, and new sites cannot be added to it; {}",
            request.name, kNewRunAdvice);
     const auto& fixed_sites = request.run_started ? known_ : previous_;
@@ -165,17 +185,20 @@ class SiteRegistry {
       fail(ErrorCode::kData,
            "the dataset of site {} has changed since the run started; join with the original --data; {}", request.name,
            kNewRunAdvice);
+  }
+  /// Throws Error if the site has to wait for another one, or comes too late for the run's algorithm.
+  void check_may_connect_now(const JoinRequest& request) const {
     const auto is_available = [&](const std::string& name) {
       return name == request.name || connected_.contains(name);
     };
-    if (request.participates && !request.run_started && !part_holders_.empty() &&
-        std::none_of(part_holders_.begin(), part_holders_.end(), is_available))
+    const bool lacks_checkpoint_part = !part_holders_.empty() && std::ranges::none_of(part_holders_, is_available);
+    if (!request.run_started && lacks_checkpoint_part)
       fail(ErrorCode::kRun,
            "the run resumes from a checkpoint with parts at {}, and site {} has none; join after one of those sites "
            "has connected",
            format_list({part_holders_.begin(), part_holders_.end()}), request.name);
     if (const char* key = "algorithm.discriminators";
-        request.run_started && request.participates && settings_.has(key) && settings_.integer(key) > 0)
+        request.run_started && settings_.has(key) && settings_.integer(key) > 0)
       fail(ErrorCode::kUsage, "site {} cannot join after the start, because the run sets {}", request.name, key);
   }
   /// Throws Error(kData) if `site` has classes that --classes does not list or, without that flag, too many classes.
@@ -415,7 +438,8 @@ ExpectedSites expected_sites_of(const PreparedRun& run, const ServeArguments& ar
   sites.part_holders = holders_of(checkpoints);
   if (!outage || checkpoints.empty()) return sites;
   if (const std::set<std::string> latest = holders_of({checkpoints.back()}); !latest.empty()) {
-    sites.late = std::max(sites.late, arguments.sites - static_cast<int>(latest.size()));
+    const int left_earlier = arguments.sites - static_cast<int>(latest.size());
+    sites.late = std::max(sites.late, left_earlier);
     sites.part_holders = latest;
   }
   return sites;
@@ -459,12 +483,8 @@ class Server {
   /// Starts or resumes the run, waits for the sites, and trains.
   TrainResult train_with_sites() {
     joined_.clear();
-    audit_->sites = nullptr;
-    // When resuming, ignore an earlier run that provided the initial settings. Its layers may have fewer classes than
-    // those of this run, which would count as a conflict.
-    if (std::error_code ignored; arguments_.resume && std::filesystem::is_directory(arguments_.source, ignored) &&
-                                 !arguments_.out.empty() && folder_state(arguments_.out) != FolderState::kEmpty)
-      arguments_.source.clear();
+    audit_->sites = nullptr;  // Set again when training begins, which on_error() relies on.
+    drop_source_run_when_resuming();
     PreparedRun run = prepare_run(arguments_, frontend_, /*is_served=*/true);
     arguments_.out = run.folder;  // for the next attempt
     run.open_folder();            // A bad --out fails before sites connect.
@@ -481,6 +501,15 @@ class Server {
       frontend_.print("agon: {} missed the generator; send {}/generator.safetensors by other means\n",
                       format_list({audit_->absent.begin(), audit_->absent.end()}), result.folder);
     return result;
+  }
+
+  /// Ignores an earlier run that provided the initial settings, once this run has a folder to resume from. The earlier
+  /// run's layers may have fewer classes than those of this run, which would count as a conflict.
+  void drop_source_run_when_resuming() {
+    std::error_code ignored;
+    if (!arguments_.resume || !std::filesystem::is_directory(arguments_.source, ignored)) return;
+    const bool has_own_folder = !arguments_.out.empty() && folder_state(arguments_.out) != FolderState::kEmpty;
+    if (has_own_folder) arguments_.source.clear();
   }
 
   /// Opens the port, and blocks until the sites have joined. Then broadcasts the run manifest to them, and returns it.

@@ -66,7 +66,8 @@ void Consent::load(const std::string& folder) {
           "this site took part in that run at {}, and not at {}; only if you know that its server has moved, remove {} "
           "and join again",
           recorded_server, server_, file);
-  if (resolved_ || hash_.empty() || !Folder(folder).has("consent")) return;
+  const bool can_restore = !resolved_ && !hash_.empty() && Folder(folder).has("consent");
+  if (!can_restore) return;
   const std::string config = Folder(folder) / "config.toml";
   const Settings saved = resolve_settings(read_text(config), config, {});
   if (Folder(folder).read("consent") == hash_ + " " + settings_hash(saved)) resolved_ = saved;

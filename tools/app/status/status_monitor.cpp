@@ -20,6 +20,9 @@
 namespace agon::app {
 namespace {
 
+/// Marks a worker whose site the status does not list, in StatusMonitor::site_of_worker_.
+constexpr int64_t kUnlistedSite = -1;
+
 double seconds_since_1970() {
   return std::chrono::duration<double>(std::chrono::system_clock::now().time_since_epoch()).count();
 }
@@ -181,7 +184,8 @@ void StatusMonitor::read_trainer(RunStatus& status) const {
   int64_t bytes_of_listed_sites = 0;
   for (const auto& [key, counters] : world.comm_stats().entries()) {
     const int64_t worker = key.second;
-    if (worker < 0 || worker >= std::ssize(site_of_worker_) || site_of_worker_[worker] < 0) continue;
+    const bool is_worker_at_site = worker >= 0 && worker < std::ssize(site_of_worker_);
+    if (!is_worker_at_site || site_of_worker_[worker] == kUnlistedSite) continue;
     SiteStatus& site = status.sites[site_of_worker_[worker]];
     site.sent_bytes += counters.sent.bytes;
     site.received_bytes += counters.received.bytes;
@@ -189,7 +193,7 @@ void StatusMonitor::read_trainer(RunStatus& status) const {
   }
   status.traffic_bytes = status.role == "site" ? bytes_of_listed_sites : world.comm_stats().total().bytes;
   for (int64_t worker = 0; worker < std::ssize(site_of_worker_); ++worker) {
-    if (site_of_worker_[worker] < 0) continue;
+    if (site_of_worker_[worker] == kUnlistedSite) continue;
     std::string& state = status.sites[site_of_worker_[worker]].state;
     if (status.role == "train")
       state = "local";
@@ -219,10 +223,10 @@ void StatusMonitor::on_train_begin(const Trainer& trainer) {
     for (size_t i = 0; data.sites && i < data.sites->metadata().size(); ++i) {
       const DatasetMetadata& site = data.sites->metadata()[i];
       if (!is_site) status.sites.push_back({site.site, "awaited", describe_site(site)});
-      // A site lists only itself, so the workers of other sites map to -1.
-      const bool is_listed = status.sites.back().name == site.site;
+      const bool is_listed = status.sites.back().name == site.site;  // A site lists only itself.
       if (is_listed) status.sites.back().workers = std::ssize(site.workers);
-      site_of_worker_.insert(site_of_worker_.end(), site.workers.size(), is_listed ? std::ssize(status.sites) - 1 : -1);
+      const int64_t index = is_listed ? std::ssize(status.sites) - 1 : kUnlistedSite;
+      site_of_worker_.insert(site_of_worker_.end(), site.workers.size(), index);
     }
     read_trainer(status);
   });

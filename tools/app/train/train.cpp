@@ -115,7 +115,9 @@ bool keep_backbone_start(Settings& settings, const Settings& before) {
   const RunConfig& new_config = config_of(settings);
   const RunConfig& old_config = config_of(before);
   const double start = old_config.discriminator.backbone_start;
-  if (start == 0 || start == 1 || new_config.discriminator.backbone_start != start) return true;
+  const bool is_always_or_never = start == 0 || start == 1;
+  const bool user_has_changed_it = new_config.discriminator.backbone_start != start;
+  if (is_always_or_never || user_has_changed_it) return true;
   const bool has_iterations = new_config.run.iterations.word.empty();  // a number, rather than "auto"
   if (!has_iterations && (new_config.run.tflop == 0 || old_config.run.tflop == 0)) return false;
   const double growth =
@@ -201,7 +203,7 @@ void print_changed_settings(const PreparedRun& run, std::vector<std::string> ass
 }
 
 /// Loads the latest checkpoint. A run that was killed before its first checkpoint starts from scratch.
-void resume(Trainer& trainer, const std::string& folder, bool is_logging_rank, const Frontend& frontend) {
+void resume(Trainer& trainer, const std::string& folder, bool prints, const Frontend& frontend) {
   const int64_t iterations = iterations_of(trainer.settings());
   if (trainer.resume()) {
     if (trainer.iteration() > iterations)
@@ -215,7 +217,7 @@ void resume(Trainer& trainer, const std::string& folder, bool is_logging_rank, c
          "cannot resume {0}: it has results but no checkpoint, expected {1}/iteration-*.safetensors; restore the "
          "checkpoint, or start a new run with another --out (sweeps delete the checkpoints of finished runs)",
          folder, checkpoint_folder(folder));
-  if (is_logging_rank) frontend.print("agon: {} has no checkpoint yet; starting from scratch\n", folder);
+  if (prints) frontend.print("agon: {} has no checkpoint yet; starting from scratch\n", folder);
 }
 
 /// Throws Error(kUsage) if `folder` is inside the image folder of `settings`, where its samples would become training
@@ -267,6 +269,25 @@ void print_outcome(const PreparedRun& run, const Summary& summary, const Fronten
   }
 }
 
+/// Returns the size for the images of `settings`, with its reason, or nullopt if they can keep their own.
+std::optional<SizeChoice> size_from_headers(const Settings& settings, const Frontend& frontend) {
+  const ReadingReport silent({.on_read = [](const RawSource&) {}});  // Training reads the data again, and reports then.
+  Settings headers_only = settings;
+  headers_only.set("data.hold_out=no");  // A held-out split would need the pixels.
+  int64_t median_side = 0;               // stays 0 if all images have the same size
+  DataShape shape = data_shape(headers_only, frontend, &median_side);
+  const bool has_mixed_sizes = median_side > 0;
+  if (!has_mixed_sizes) return size_for_budget(settings, shape);
+
+  shape.sample.height = shape.sample.width = median_side;
+  const SizeChoice choice =
+      size_for_budget(settings, shape).value_or(SizeChoice{std::to_string(median_side), "--size chooses another size"});
+  return SizeChoice{
+      choice.size,
+      fmt::format("the images have mixed sizes, and become squares; their median shorter side has {} pixels; {}",
+                  median_side, choice.reason)};
+}
+
 /// Sets data.size so that the images suit the compute budget (see size_for_budget()), and prints the reason. Does so
 /// only if the networks, the iterations and the size are all automatic. Data at sites, in-memory arrays and synthetic
 /// data keep their size. Collective: rank 0 decides, and broadcasts the size.
@@ -279,26 +300,33 @@ void choose_size(Settings& settings, const Frontend& frontend, Communicator& pro
   const bool has_sites = !reading.data_dependent;
   if (has_sites || config.data.path == kInMemory || is_synthetic(config.data.path)) return;
   std::optional<SizeChoice> choice;
-  if (processes.rank() == 0) {
-    const ReadingReport silent(
-        {.on_read = [](const RawSource&) {}});  // Training reads the data again, and reports then.
-    Settings headers = settings;
-    headers.set("data.hold_out=no");  // A held-out split would need the pixels, not only the headers.
-    int64_t side = 0;                 // the median shorter side if the images have mixed sizes, and else 0
-    DataShape shape = data_shape(headers, frontend, &side);
-    if (side > 0) shape.sample.height = shape.sample.width = side;
-    choice = size_for_budget(settings, shape);
-    if (side > 0) {
-      const std::string mixed =
-          fmt::format("the images have mixed sizes, and become squares; their median shorter side has {} pixels", side);
-      choice = {choice ? choice->size : std::to_string(side),
-                mixed + "; " + (choice ? choice->reason : "--size chooses another size")};
-    }
-    if (choice) frontend.print("agon: {}\n", choice->reason);
-  }
+  if (processes.rank() == 0) choice = size_from_headers(settings, frontend);
+  if (choice) frontend.print("agon: {}\n", choice->reason);
   if (const std::string size = processes.broadcast(choice ? choice->size : std::string()); !size.empty())
     settings.set_text("data.size", size);
 }
+
+/// Warns about the automatic settings, once in a process, and about an mpirun that cannot survive a failed rank.
+void print_start_warnings(const PreparedRun& run, const DataShape& shape, Frontend& frontend) {
+  for (const std::string& warning : auto_config_warnings(run.settings, shape))
+    if (frontend.warned.insert(warning).second) frontend.print("warning: {}\n", warning);
+  const bool lacks_mpi_recovery = frontend.processes->name() == "mpi" && std::getenv("OMPI_COMM_WORLD_SIZE") &&
+                                  !std::getenv("OMPI_MCA_orte_enable_recovery");
+  if (!run.quiet && lacks_mpi_recovery)
+    frontend.print(
+        "agon: mpirun will abort the run if a process dies; for fault tolerance, use mpirun --enable-recovery or "
+        "agon launch\n");
+}
+
+/// Tells the watchdog of stop requests, on destruction, that a stopped run has ended, so that it does not abort the
+/// process.
+struct StoppedRunGuard {
+  static constexpr int64_t kRunHasEnded = -1;  // see Frontend::progress
+  Frontend& frontend;
+  ~StoppedRunGuard() {
+    if (frontend.stop) frontend.progress = kRunHasEnded;
+  }
+};
 
 constinit MonitoredFit monitored_fit = nullptr;
 
@@ -420,13 +448,7 @@ void record_failure(const std::string& folder, const std::string& reason) try {
 
 Summary train_into(const PreparedRun& run, const DataSource& data, Frontend& frontend) {
   frontend.progress = 0;  // A sweep trains several runs in one process.
-  // Once a stopped run has ended, -1 tells the watchdog of stop requests not to abort the process.
-  const struct AtEnd {
-    Frontend& frontend;
-    ~AtEnd() {
-      if (frontend.stop) frontend.progress = -1;
-    }
-  } at_end{frontend};
+  const StoppedRunGuard guard{frontend};
   const DataShape shape = shape_of(data);
   if (!is_complete(run.settings, shape))
     fail(ErrorCode::kUsage, "expected complete settings for the run in {}; call choose_settings() first", run.folder);
@@ -438,15 +460,7 @@ Summary train_into(const PreparedRun& run, const DataSource& data, Frontend& fro
   trainer.set_checkpoint_folder(checkpoint_folder(run.folder));
   trainer.set_progress_counter(frontend.progress);
   if (run.resumes) resume(trainer, run.folder, prints, frontend);
-  if (is_root)
-    for (const std::string& warning : auto_config_warnings(run.settings, shape))
-      if (frontend.warned.insert(warning).second) frontend.print("warning: {}\n", warning);
-  const bool lacks_mpi_recovery = frontend.processes->name() == "mpi" && std::getenv("OMPI_COMM_WORLD_SIZE") &&
-                                  !std::getenv("OMPI_MCA_orte_enable_recovery");
-  if (prints && lacks_mpi_recovery)
-    frontend.print(
-        "agon: mpirun will abort the run if a process dies; for fault tolerance, use mpirun --enable-recovery or "
-        "agon launch\n");
+  if (is_root) print_start_warnings(run, shape, frontend);
   for (const std::shared_ptr<Observer>& observer : run.observers) trainer.add_observer(observer);
   if (frontend.observer) trainer.add_observer(frontend.observer);
   if (prints) {
@@ -455,7 +469,9 @@ Summary train_into(const PreparedRun& run, const DataSource& data, Frontend& fro
     trainer.set_extractor_callback(progress->extractor_watch());
   }
   try {
-    if (is_root && monitored_fit && !run.is_monitored) return monitored_fit(trainer, run.folder, frontend);
+    // monitored_fit keeps status.json up to date, in builds that have agon status. A server has its own monitor.
+    const bool needs_monitor = is_root && !run.is_monitored;
+    if (needs_monitor && monitored_fit) return monitored_fit(trainer, run.folder, frontend);
     return trainer.fit(frontend.stop);
   } catch (const Diverged&) {
     if (is_root) Folder(run.folder).write(kDivergedFile, "");

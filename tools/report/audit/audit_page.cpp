@@ -150,10 +150,12 @@ std::vector<std::pair<std::string, MembershipAttack>> named_attacks(const Audit&
 AuditFinding membership_finding(const Audit& audit) {
   if (!audit.sample_attack) return {"Membership inference: not measured", audit.membership_note};
   AuditFinding finding{"Membership inference: no attack beats guessing", "", "good"};
-  bool inconclusive = false;
   double flagged_auc = 0;              // highest AUC of a successful attack
   double blind_auc = 0;                // highest AUC that is reached without any model, if it beats guessing
   std::vector<std::string> revealing;  // targets of the successful attacks
+  // The text lists one discriminator, but an inconclusive attack on any of them counts.
+  const bool inconclusive = std::ranges::any_of(named_attacks(audit, audit.discriminator_attacks.size()),
+                                                [](const auto& named) { return named.second.inconclusive(); });
   for (const auto& [name, attack] : named_attacks(audit, /*max_discriminators=*/1)) {
     const auto& [auc, tpr] = attack.roc;
     finding.text += fmt::format("From {}: AUC {:.2f} ({:.2f} to {:.2f}), TPR {} ({} to {}) at 1% FPR.\n", name,
@@ -162,10 +164,8 @@ AuditFinding membership_finding(const Audit& audit) {
       revealing.push_back(name);
       flagged_auc = std::max(flagged_auc, auc.value);
     }
-    if (attack.blind.auc.low > 0.5) blind_auc = std::max(blind_auc, attack.blind.auc.value);
-  }
-  for (const auto& [name, attack] : named_attacks(audit, audit.discriminator_attacks.size())) {
-    inconclusive |= attack.inconclusive();
+    const bool blind_beats_guessing = attack.blind.auc.low > 0.5;
+    if (blind_beats_guessing) blind_auc = std::max(blind_auc, attack.blind.auc.value);
   }
   finding.text += "Guessing gives AUC 0.50 and TPR 1.0%.";
   if (blind_auc > 0)
@@ -239,11 +239,14 @@ AuditFinding benefit_finding(const Audit& audit, const std::string& task, const 
 /// Returns the findings in the order in which they are shown: quality, utility, the benefit of joining, memorization
 /// and membership inference.
 std::vector<AuditFinding> audit_findings(const Audit& audit) {
-  std::vector findings{utility_finding(audit), memorization_finding(audit), membership_finding(audit)};
+  std::vector<AuditFinding> findings;
+  if (audit.scores) findings.push_back(quality_finding(*audit.scores));
+  const bool has_nothing_to_classify = audit.segmentation && !audit.utility;
+  if (!has_nothing_to_classify) findings.push_back(utility_finding(audit));
   for (const auto& [task, benefit] : measured_benefits(audit))
-    findings.insert(findings.end() - 2, benefit_finding(audit, task, benefit));
-  if (audit.segmentation && !audit.utility) findings.erase(findings.begin());  // There is nothing to classify.
-  if (audit.scores) findings.insert(findings.begin(), quality_finding(*audit.scores));
+    findings.push_back(benefit_finding(audit, task, benefit));
+  findings.push_back(memorization_finding(audit));
+  findings.push_back(membership_finding(audit));
   return findings;
 }
 
@@ -411,9 +414,11 @@ Html embedded_image(const Dataset& data, int64_t index, const char* what) {
   std::vector<uint8_t> pixels;
   for (int64_t p = 0; p < area; ++p)
     for (int64_t c = 0; c < channels; ++c) pixels.push_back(planes[c * area + p]);
-  if (data.annotations().masks)
-    pixels = overlay_masks(pixels, data.height(), data.width(), std::exchange(channels, 3),
+  if (data.annotations().masks) {
+    pixels = overlay_masks(pixels, data.height(), data.width(), channels,
                            data.annotations().subset(std::array{static_cast<int32_t>(index)}, data.count()));
+    channels = 3;  // The outline is in color.
+  }
   return html("<img alt=\"{0} {1}\" title=\"{0} {1}\" src=\"data:image/png;base64,{2}\">", what, index,
               base64(encode_png(pixels.data(), data.height(), data.width(), channels)));
 }
