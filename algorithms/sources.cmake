@@ -52,6 +52,7 @@ set(AGON_CORE_SOURCES
     algorithms/generator/projector.cpp
     algorithms/generator/supervised.cpp
     algorithms/generator/teacher.cpp
+    algorithms/objectives/adc.cpp
     algorithms/objectives/adversarial.cpp
     algorithms/objectives/l1.cpp
     algorithms/objectives/objective.cpp

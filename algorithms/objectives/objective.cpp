@@ -44,12 +44,13 @@ size_t output_index(const TermSpec& spec, const Network& discriminator) {
 }
 
 /// Throws Error(kUsage) unless each of the discriminator's `outputs` holds logits: either one real/fake logit and one
-/// per class, or a single channel. With classes, a single channel suffices only if the discriminator takes the labels
-/// or another output has class logits.
-void check_logits(const Network& discriminator, const std::vector<size_t>& outputs, int64_t classes) {
+/// per class, or a single channel. With classes, a single channel suffices only if the discriminator takes the labels,
+/// another output has class logits, or the objective `has_classifier`.
+void check_logits(const Network& discriminator, const std::vector<size_t>& outputs, int64_t classes,
+                  bool has_classifier) {
   const auto has_class_logits = [&](size_t output) { return discriminator.output(output) == Shape{1, 1, 1 + classes}; };
   const bool sees_classes =
-      classes == 0 || discriminator.takes_labels() || std::ranges::any_of(outputs, has_class_logits);
+      classes == 0 || has_classifier || discriminator.takes_labels() || std::ranges::any_of(outputs, has_class_logits);
   for (const size_t output : outputs) {
     const std::string& where = discriminator.producer(discriminator.outputs()[output])->spec.where;
     if (discriminator.final_activation(output) == Activation::kSigmoid)
@@ -66,6 +67,24 @@ void check_logits(const Network& discriminator, const std::vector<size_t>& outpu
            discriminator.output(output).text(), 1 + classes, classes ? fmt::format(" and {} classes", classes) : "",
            where, sees_classes ? "" : " and gan.conditional = \"no\"");
   }
+}
+
+/// Throws Error(kUsage) unless the run has classes, and the classifier's term `spec` names an output of the right size.
+void check_classifier(const TermSpec& spec, const Network& discriminator, int64_t classes) {
+  if (classes == 0)
+    fail(ErrorCode::kUsage, "{} needs class labels, but the data have none or gan.conditional is \"no\"; remove it",
+         spec.where);
+  const int64_t logits = term_kind(spec).logits_per_class * classes;
+  const bool names_output = spec.texts.contains("output") && output_index(spec, discriminator) > 0;
+  if (!names_output)
+    fail(ErrorCode::kUsage,
+         "{} needs an output of its own; give the discriminator a layer {{layer = \"linear\", out_features = {}, name "
+         "= \"classes\", output = true}} that is not its last, and give the term `output = \"classes\"`",
+         spec.where, logits);
+  const Shape& found = discriminator.output(output_index(spec, discriminator));
+  if (found != Shape{1, 1, logits})
+    fail(ErrorCode::kUsage, "{}: expected {} logits for {} classes, but the output \"{}\" has {}; set its out_features",
+         spec.where, logits, classes, spec.texts.at("output"), found.text());
 }
 
 }  // namespace
@@ -133,9 +152,10 @@ Objective::Objective(const std::vector<TermSpec>& terms, const std::shared_ptr<c
     spec.check(numbers, {"output"});
     Entry entry{&kind, kind.make(spec), spec.where, spec.number("weight", 1, 0, 1e9), spec.integer("every", 1)};
     const bool lacks_loss =
-        !entry.term.generator_loss || (kind.role == TermRole::kAdversarial && !entry.term.discriminator_loss);
+        !entry.term.generator_loss || (kind.role != TermRole::kGenerator && !entry.term.discriminator_loss);
     const bool lacks_function = kind.role == TermRole::kPenalty ? !entry.term.penalty : lacks_loss;
     if (lacks_function) fail(ErrorCode::kUsage, "{}: its Term lacks a function that its role calls for", spec.where);
+    if (kind.role == TermRole::kClassifier) check_classifier(spec, discriminator, classes);
     if (spec.texts.contains("output"))
       entry.outputs = {output_index(spec, discriminator)};
     else if (kind.role == TermRole::kGenerator)
@@ -145,9 +165,10 @@ Objective::Objective(const std::vector<TermSpec>& terms, const std::shared_ptr<c
     terms_.push_back(std::move(entry));
   }
   // Assign the default outputs, and give each penalty the part of the discriminator that computes its outputs.
+  const bool has_classifier = find([](const Entry& entry) { return entry.kind->role == TermRole::kClassifier; });
   for (Entry& entry : terms_) {
     if (entry.outputs.empty()) entry.outputs = logits;
-    if (entry.kind->role == TermRole::kAdversarial) check_logits(discriminator, entry.outputs, classes);
+    if (entry.kind->role == TermRole::kAdversarial) check_logits(discriminator, entry.outputs, classes, has_classifier);
     if (entry.kind->role != TermRole::kPenalty) continue;
     std::vector<size_t> values;
     for (const size_t output : entry.outputs) values.push_back(discriminator.outputs()[output]);
@@ -189,7 +210,7 @@ const Objective::Entry* Objective::loss_with_real_samples() const {
 ops::GanLoss Objective::pointwise_loss(const std::string& algorithm) const {
   const Entry& first = terms_.at(0);
   const auto is_loss_on_extra_output = [](const Entry& entry) {
-    return entry.term.pointwise_loss && entry.outputs.front() > 0;
+    return entry.kind->role == TermRole::kClassifier || (entry.term.pointwise_loss && entry.outputs.front() > 0);
   };
   const auto is_unsupported = [&](const Entry& entry) {
     if (&entry == &first) return !entry.term.pointwise_loss || entry.weight != 1;

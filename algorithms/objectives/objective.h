@@ -55,8 +55,8 @@ class Objective {
   /// Returns the first loss with TermKind::needs_real_samples, or null. Penalties do not count.
   const Entry* loss_with_real_samples() const;
   /// Returns the `kind` and `classes` of gan.loss, for an algorithm that relies on its formula. Throws Error(kUsage),
-  /// naming `algorithm`, unless gan.loss is a function of one logit per sample. Other terms may only be penalties, or
-  /// such losses on further outputs, like those of feature discriminators.
+  /// naming `algorithm`, unless gan.loss is a function of one logit per sample. Other terms may only be penalties,
+  /// classifiers, or such losses on further outputs, like those of feature discriminators.
   ops::GanLoss pointwise_loss(const std::string& algorithm) const;
 
   /// Returns the sum of the losses of the discriminator or of the generator, without penalties.

@@ -32,6 +32,7 @@ struct TermKind {
   /// Says what a term trains, and what it reads unless its argument `output` names an output of the discriminator.
   enum class Role {
     kAdversarial,  ///< a loss of both networks, on each output that no other loss names; valid as gan.loss
+    kClassifier,   ///< a loss of both networks, on class logits that `output` must name
     kGenerator,    ///< a loss of the generator alone, on the samples
     kPenalty,      ///< a penalty on the discriminator, on the outputs of kAdversarial; valid as discriminator.penalty
   };
@@ -41,6 +42,7 @@ struct TermKind {
   /// True if the generator's loss or the penalty reads real samples, or the discriminator's loss pairs them with
   /// others. Algorithms that train the generator where there are no data reject such losses.
   bool needs_real_samples = false;
+  int64_t logits_per_class = 1;                ///< size of the output that Role::kClassifier reads, for each class
   std::string description;                     ///< what the term does, with its options and their defaults
   std::string torch;                           ///< the PyTorch equivalent
   std::vector<std::string> numbers = {};       ///< names of the term's numeric options

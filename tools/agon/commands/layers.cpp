@@ -4,6 +4,7 @@
 #include <CLI/CLI.hpp>
 #include <algorithm>
 #include <memory>
+#include <set>
 
 #include "algorithms/core/options.h"
 #include "engine/nn/graph/layer.h"
@@ -15,17 +16,17 @@
 namespace agon::cli {
 
 const std::vector<KeyEquivalents>& torch_equivalents() {
-  const auto terms = [](TermKind::Role role, const std::vector<std::string>& keys) {
+  const auto terms = [](const std::set<TermKind::Role>& roles, const std::vector<std::string>& keys) {
     std::vector<TorchEquivalent> values;
     for (const auto& [name, kind] : detail::term_kinds())
-      if (kind.role == role) values.push_back({name, keys, kind.torch, kind.description});
+      if (roles.contains(kind.role)) values.push_back({name, keys, kind.torch, kind.description});
     return values;
   };
   static const std::vector<KeyEquivalents> list = {
-      {"gan.loss", terms(TermKind::Role::kAdversarial, {})},
+      {"gan.loss", terms({TermKind::Role::kAdversarial}, {})},
       {"discriminator.penalty",
-       terms(TermKind::Role::kPenalty, {"discriminator.penalty_weight", "discriminator.penalty_every"})},
-      {"gan.terms", terms(TermKind::Role::kGenerator, {})},
+       terms({TermKind::Role::kPenalty}, {"discriminator.penalty_weight", "discriminator.penalty_every"})},
+      {"gan.terms", terms({TermKind::Role::kClassifier, TermKind::Role::kGenerator}, {})},
       {"generator.optimizer",
        {{"adam",
          {"generator.learning_rate", "generator.beta1", "generator.beta2", "generator.epsilon"},
