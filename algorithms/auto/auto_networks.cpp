@@ -207,12 +207,23 @@ json backbone_with_heads(const Problem& problem, const std::string& model) {
     layers.push_back({{"layer", "group_norm"}, {"num_groups", 1}, {"input", fmt::format("stage{}", stage)}});
     if (stage < 4) add({conv(32, stage == 2 ? 4 : 3, 2), "leaky_relu 0.2"});
     if (stage > 2) add({conv(64, 1, 1), "leaky_relu 0.2"});
+    if (stage > 2 && problem.needs_classifier())
+      layers.push_back({{"layer", "adaptive_avg_pool2d"}, {"output_size", 1}});
     if (stage == 2)
       layers.push_back({{"layer", "conv2d"}, {"out_channels", 1}, {"kernel_size", 3}});
     else
-      add({"flatten", {{"layer", "linear"}, {"out_features", "heads"}}});
-    if (stage > 2 && problem.classes > 0) layers.push_back({{"layer", "projection"}});
+      add({"flatten", {{"layer", "linear"}, {"out_features", 1}}});
     layers.back().update({{"name", fmt::format("head{}", stage)}, {"output", true}});
+  }
+  // The classes are left to a linear classifier on normalized features. Projections in the feature discriminators
+  // would get too few images of each class, and drive all classes to one texture (tools/experiments/reports/labels.md).
+  if (problem.needs_classifier()) {
+    add({{{"layer", "adaptive_avg_pool2d"}, {"output_size", 1}, {"input", "stage4"}}, "flatten", "pixel_norm"});
+    layers.push_back({{"layer", "linear"},
+                      {"out_features", 2 * problem.classes},
+                      {"init_gain", 0},
+                      {"name", "classes"},
+                      {"output", true}});
   }
   return layers;
 }

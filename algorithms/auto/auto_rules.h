@@ -35,6 +35,8 @@ struct Problem {
   double pixels() const { return static_cast<double>(image.height * image.width); }
   /// Returns the budget in TFLOP, scaled down to the same FLOPs per pixel for images of 28 x 28 pixels.
   double relative_tflop() const { return tflop * kMnistPixels / std::max(pixels(), kMnistPixels); }
+  /// Returns true if there are classes to tell apart, so that feature discriminators get an auxiliary classifier.
+  bool needs_classifier() const { return classes > 1; }
   /// Returns how often the image is halved until both sides are below 8 pixels.
   int64_t levels() const {
     int64_t levels = 0;
@@ -127,7 +129,7 @@ nlohmann::json conv_discriminator(const Problem& problem, const ConvNets& nets);
 void add_attribute_projection(nlohmann::json& layers, int64_t features);
 /// Returns the layers of the pretrained `model` up to stage 4, and of a small feature discriminator on each of its
 /// stages 2 to 4 (Sauer et al. 2021). Their outputs are named "head2" to "head4". The first judges patches, and the
-/// other two judge whole images with their class.
+/// other two judge whole images. If Problem::needs_classifier(), the output "classes" has the logits of the term "adc".
 nlohmann::json backbone_with_heads(const Problem& problem, const std::string& model);
 
 }  // namespace agon::auto_rules

@@ -144,10 +144,11 @@ void choose_data_parallel(Settings& settings, const Problem& problem, bool has_b
   if (std::ranges::none_of(conflicting_keys, is_set)) set_default(settings, "algorithm.data_parallel", true);
 }
 
-/// Returns the pretrained model for the feature discriminators, or "" for none. If discriminator.backbone is "auto",
-/// returns the default model only if `by_default` is set, the images are gray or RGB, and the run is long enough. Warns
-/// once if that model cannot be found or downloaded.
+/// Returns the pretrained model for the feature discriminators, or "" for none, as when the user has chosen the
+/// discriminator. If discriminator.backbone is "auto", returns the default model only if `by_default` is set, the
+/// images are gray or RGB, and the run is long enough. Warns once if that model cannot be found or downloaded.
 std::string choose_backbone(const Settings& settings, const Problem& problem, bool by_default) {
+  if (!is_automatic(settings, "discriminator")) return "";
   const RunConfig& config = config_of(settings);
   if (config.discriminator.backbone != "auto")
     return config.discriminator.backbone == "none" ? "" : config.discriminator.backbone;
@@ -174,30 +175,36 @@ std::string choose_backbone(const Settings& settings, const Problem& problem, bo
   return "";
 }
 
-/// Sets the discriminator's layers to `pixel_layers`, preceded by a frozen backbone with feature discriminators if
-/// choose_backbone() selects one. Returns the index at which `pixel_layers` begin, or nullopt, without any change, if
-/// the user has chosen the discriminator.
+/// Adds the losses of backbone_with_heads() to gan.terms, and sets when they start.
 ///
 /// The feature discriminators start late in the run and have a small loss weight, as in Kumari et al. (2022). From the
 /// start and with the full weight, they made the generator collapse.
+void add_feature_terms(Settings& settings, const Problem& problem) {
+  json terms = config_of(settings).gan.terms;
+  const auto add_term = [&](const char* term, const char* output) {
+    terms.push_back({{"term", term}, {"output", output}, {"weight", 0.1}});
+  };
+  const bool has_classifier = problem.needs_classifier();
+  for (const char* output : {"head2", "head3", "head4"}) add_term(has_classifier ? "non-saturating" : "hinge", output);
+  if (has_classifier) add_term("adc", "classes");
+  settings.set("gan.terms=" + to_toml(terms));
+  set_default(settings, "discriminator.backbone_start", has_classifier ? 0.45 : 0.625);
+}
+
+/// Sets the discriminator's layers to `pixel_layers`, preceded by the frozen `backbone` with feature discriminators,
+/// unless `backbone` is empty. Returns the index at which `pixel_layers` begin, or nullopt, without any change, if the
+/// user has chosen the discriminator.
 std::optional<size_t> set_discriminator(Settings& settings, const Problem& problem, json pixel_layers,
-                                        bool backbone_by_default) {
+                                        const std::string& backbone) {
   if (!is_automatic(settings, "discriminator")) return std::nullopt;
   json layers = json::array();
-  json terms = config_of(settings).gan.terms;
-  if (const std::string model = choose_backbone(settings, problem, backbone_by_default); !model.empty()) {
+  if (!backbone.empty()) {
     if (problem.is_below_8_pixels())
       fail(ErrorCode::kUsage, "discriminator.backbone needs images of at least 8 x 8 pixels, got {}; remove it",
            problem.image.text());
-    layers = backbone_with_heads(problem, model);
+    layers = backbone_with_heads(problem, backbone);
     pixel_layers.front()["input"] = "input";
-    // The hinge loss keeps pushing a sample that already looks real. With labels, it pushes along class weights that
-    // few images have trained, until all classes share one texture (tools/experiments/reports/labels.md).
-    const char* const loss = problem.classes > 0 ? "non-saturating" : "hinge";
-    for (const char* output : {"head2", "head3", "head4"})
-      terms.push_back({{"term", loss}, {"output", output}, {"weight", 0.1}});
-    settings.set("gan.terms=" + to_toml(terms));
-    set_default(settings, "discriminator.backbone_start", 0.625);
+    add_feature_terms(settings, problem);
   }
   layers.insert(layers.end(), pixel_layers.begin(), pixel_layers.end());
   set_layers(settings, "discriminator", layers);
@@ -287,8 +294,8 @@ void small_recipe(Settings& settings, const Problem& problem) {
   apply_tuned_settings(settings, problem, /*with_factors=*/true);
   choose_data_parallel(settings, problem, /*has_batch_norm=*/true);
   set_layers(settings, "generator", conv_generator(problem, nets));
-  const auto first_pixel_layer =
-      set_discriminator(settings, problem, conv_discriminator(problem, nets), /*backbone_by_default=*/false);
+  const std::string backbone = choose_backbone(settings, problem, /*by_default=*/false);
+  const auto first_pixel_layer = set_discriminator(settings, problem, conv_discriminator(problem, nets), backbone);
   choose_turn_length(settings, problem);
   spend_budget(settings, problem);
   // Augmentation costs accuracy (Fashion-MNIST, 290 epochs: 73.7% with it, 80.0% without), but prevents memorization in
@@ -297,6 +304,16 @@ void small_recipe(Settings& settings, const Problem& problem) {
       planned_epochs(settings, problem.data) > kManyEpochs)
     add_augmentation(settings, *first_pixel_layer, /*translation=*/0.06);
 }
+
+/// Holds the values of the recipe "images" that depend on whether the discriminator has an auxiliary classifier. The
+/// learning rates are those for 64 channels and images of 64 x 64 pixels.
+struct Tuning {
+  int64_t embedding;  ///< dimensions of the class embedding
+  double generator_rate;
+  double discriminator_rate;
+};
+constexpr Tuning kWithoutClassifier{.embedding = 4, .generator_rate = 2e-3, .discriminator_rate = 4e-3};
+constexpr Tuning kWithClassifier{.embedding = 12, .generator_rate = 2.8e-3, .discriminator_rate = 2e-3};
 
 /// Applies the recipe "images", for larger 8-bit images. It was tuned on the datasets of
 /// tools/experiments/reports/suite.md, where the number of iterations mattered most. It differs from "small" in that:
@@ -309,12 +326,6 @@ void images_recipe(Settings& settings, const Problem& problem) {
   const int64_t sites = std::ssize(problem.data.workers);
   const bool has_looks = algorithm.takes_turns && sites > 1 && sites <= kMaxSiteLooks;
   const Scale scale = scale_for_budget(problem);
-  const ConvNets nets{.channels = scale.channels,
-                      .inherited = inherited_levels(settings, problem),
-                      .embedding = embedding_size(settings, problem, 4),
-                      .discriminator_divisor = 2,
-                      .output = "scale 0.3",
-                      .site_looks = has_looks ? sites : 0};
   choose_workers(settings, problem, /*max_workers=*/4);
   // Batch norm needs 8 images. If the server generates all workers' batches in one pass, these can share the 8 images;
   // otherwise each needs 8. With sites, each iteration is then a network round trip, which calls for a larger batch.
@@ -327,20 +338,28 @@ void images_recipe(Settings& settings, const Problem& problem) {
     min_images = large_batch(problem);
   choose_batch(settings, problem, std::max(min_images, scale.batch));
   choose_gan_defaults(settings, problem);
+  const std::string backbone = choose_backbone(settings, problem, /*by_default=*/true);
+  const Tuning& tuning = !backbone.empty() && problem.needs_classifier() ? kWithClassifier : kWithoutClassifier;
+  const ConvNets nets{.channels = scale.channels,
+                      .inherited = inherited_levels(settings, problem),
+                      .embedding = embedding_size(settings, problem, tuning.embedding),
+                      .discriminator_divisor = 2,
+                      .output = "scale 0.3",
+                      .site_looks = has_looks ? sites : 0};
   // Deep or wide networks need lower rates. A larger batch makes up for the width only in the generator: the
   // discriminator has no normalization, and its loss would explode.
   const double batch =
       std::max<int64_t>(8, config_of(settings).algorithm.batch_size * (generates_in_one_pass ? discriminators : 1));
   const double depth = std::max(1., problem.levels() / 4.);
   const double width = nets.channels_at(problem, problem.levels()) / 64.;
-  set_default(settings, "generator.learning_rate", 2e-3 / depth / std::max(1., width / std::sqrt(batch / 8)));
-  set_default(settings, "discriminator.learning_rate", 4e-3 / depth / std::max(1., width));
+  set_default(settings, "generator.learning_rate",
+              tuning.generator_rate / depth / std::max(1., width / std::sqrt(batch / 8)));
+  set_default(settings, "discriminator.learning_rate", tuning.discriminator_rate / depth / std::max(1., width));
   set_default(settings, "discriminator.penalty_weight", 2.);
   apply_tuned_settings(settings, problem, /*with_factors=*/false);
   choose_data_parallel(settings, problem, /*has_batch_norm=*/true);
   set_layers(settings, "generator", conv_generator(problem, nets));
-  const auto first_pixel_layer =
-      set_discriminator(settings, problem, conv_discriminator(problem, nets), /*backbone_by_default=*/true);
+  const auto first_pixel_layer = set_discriminator(settings, problem, conv_discriminator(problem, nets), backbone);
   choose_turn_length(settings, problem);
   spend_budget(settings, problem);
   // Augmentation erases faint lesions, so it is only for runs that might copy their images.
@@ -393,7 +412,7 @@ Settings with_r3gan(Settings settings, const Problem& problem, int64_t width, in
   if (problem.has_attributes) add_attribute_projection(D, width);
   std::ranges::copy(r3gan_head(problem.classes, width), std::back_inserter(D));
   set_layers(settings, "generator", G);
-  set_discriminator(settings, problem, D, /*backbone_by_default=*/false);
+  set_discriminator(settings, problem, D, choose_backbone(settings, problem, /*by_default=*/false));
   return settings;
 }
 
