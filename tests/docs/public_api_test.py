@@ -90,7 +90,7 @@ class PublicApi(unittest.TestCase):
 
     def test_every_docstring_begins_with_a_verb(self):
         wrong = [f"{header}: {name}" for header in INSTALLED for name, docstring in names_of(header).items()
-                 if not re.match(r"/// [A-Z][a-z]+(s\b|ly [a-z]+s\b)", docstring)]
+                 if not re.match(r"/// (Is|[A-Z][a-z]+(s|ly [a-z]+s))\b", docstring)]
         self.assertEqual(wrong, [], 'expected a beginning such as "Returns" or "Holds"')
 
     def test_a_training_loop_sees_only_headers_with_stable_names(self):
