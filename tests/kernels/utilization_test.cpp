@@ -227,7 +227,7 @@ TEST_P(Utilization, ThePlanKnowsTheMemory) {
 
 INSTANTIATE_TEST_SUITE_P(Auto, Utilization, testing::ValuesIn(kWorkloads), testing::PrintToStringParamName());
 
-TEST(ColorDefault, HasHalfTheOperationsThatItHadWithoutFusion) {
+TEST(ColorDefault, KeepsItsNumberOfOperations) {
   if (const std::string reason = model_problem(kDefaultBackbone); !reason.empty())
     GTEST_SKIP() << "needs the model hub: " << reason;
   const DataShape data{.sample = {64, 64, 3}, .classes = 10, .count = 8'000};
@@ -245,7 +245,7 @@ TEST(ColorDefault, HasHalfTheOperationsThatItHadWithoutFusion) {
   }
   std::ranges::sort(counts);
   fmt::print("{} operations, and {} with the penalty\n", counts.front(), counts.end()[-2]);
-  EXPECT_LE(counts.front(), 324);  // 599 before, in an iteration with heads
+  EXPECT_LE(counts.front(), 416);  // with feature discriminators; the auxiliary classifier has added 92
 }
 
 TEST_F(EmulatedGpu, TheDefaultBudgetIsInMinutesUnlessResultsMustBeDeterministic) {

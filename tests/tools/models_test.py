@@ -350,9 +350,9 @@ class Automatic(Case):
         self.assertEqual(self.hub.requests, [])
 
     def test_keeps_the_heads_when_a_run_is_extended(self):
-        self.agon(f"train --data real.npz --iterations 8 {self.FAST} discriminator.backbone=lab/tiny --out run")
-        self.agon("train --resume --out run --iterations 20")
-        self.assertIn("backbone_start = 0.25\n", Path("run/config.toml").read_text())  # after 5 iterations, as before
+        self.agon(f"train --data real.npz --iterations 20 {self.FAST} discriminator.backbone=lab/tiny --out run")
+        self.agon("train --resume --out run --iterations 40")
+        self.assertIn("backbone_start = 0.225\n", Path("run/config.toml").read_text())  # after 9 iterations, as before
 
     def test_keeps_the_heads_when_a_run_is_extended_by_minutes(self):
         self.agon(f"train --data real.npz --iterations 2 {self.FAST} discriminator.backbone=lab/tiny discriminator.backbone_start=0.5 --out run")

@@ -166,6 +166,26 @@ def features():
     return G, D, d_loss, g_loss, (2e-4, 2e-4), (0.5, 0.999)
 
 
+def adc_gan():
+    tensors, _ = read(Path(sys.argv[1], "adc_gan"))
+    y, y0, y1 = (tensors[name].flatten(1).argmax(1) for name in ("y", "y0", "y1"))  # real, and generated for each step
+    embedding, linear, draws = nn.Embedding(3, 2), nn.Linear(10, 48), iter((y0, y1))
+    G = nn.ModuleList([embedding, linear])
+    G.forward = lambda z: linear(torch.cat([z, embedding(next(draws))], 1)).view(-1, 3, 4, 4)
+    hidden, classifier, critic = D = nn.ModuleList([nn.Sequential(nn.Flatten(), nn.Linear(48, 5), nn.Tanh()), nn.Linear(5, 6), nn.Linear(5, 1)])
+
+    def d_loss(real, fake, _):
+        r, f = hidden(real), hidden(fake)
+        classes = F.cross_entropy(classifier(r), y) + F.cross_entropy(classifier(f), 3 + y0)
+        return F.softplus(-critic(r)).mean() + F.softplus(critic(f)).mean() + classes / 2
+
+    def g_loss(_, fake, __):
+        f = hidden(fake)
+        return F.softplus(-critic(f)).mean() + (F.cross_entropy(classifier(f), y1) - F.cross_entropy(classifier(f), 3 + y1)) / 2
+
+    return G, D, d_loss, g_loss, (2e-4, 2e-4), (0.5, 0.999)
+
+
 def paired(module, tensors, prefix):
     """Yields each parameter and buffer of `module` with agon's array, matched by their order within each kind."""
     def kind(name):
@@ -205,4 +225,4 @@ def check(make):
     return all(error < 1e-4 for error in errors.values())  # false for NaN
 
 
-sys.exit(not all([check(make) for make in (r3gan, r3gan_stages, sagan, pix2pix, features)]))
+sys.exit(not all([check(make) for make in (r3gan, r3gan_stages, sagan, pix2pix, features, adc_gan)]))

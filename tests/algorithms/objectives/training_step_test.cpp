@@ -13,6 +13,7 @@
 #include "engine/nn/graph/torch_layout.h"
 #include "tests/support/data_files.h"
 #include "tests/support/python.h"
+#include "tests/support/refused.h"
 
 namespace agon {
 namespace training_step_test {
@@ -36,8 +37,23 @@ constexpr const char* kFeatures = R"(
     {layer = "conv2d", input = "features", out_channels = 5, kernel_size = 3}, "gelu",
     {layer = "conv2d", out_channels = 5, kernel_size = 3, groups = 5, frozen = true}, "flatten", "linear 1"])";
 
-DataSource random_images(const Shape& shape) {
+/// Has a discriminator that sees the three classes only through the classifier of ADC-GAN.
+constexpr const char* kClassifier = R"(
+  [gan]
+  latent_dim = 8
+  terms = [{term = "adc", output = "classes", weight = 0.5}]
+  [generator]
+  layers = [{layer = "concatenate_class", classes = 3, features = 2}, "linear 48",
+            {layer = "reshape", height = 4, width = 4, channels = 3}]
+  [discriminator]
+  layers = ["flatten", "linear 5", {layer = "tanh", name = "hidden"},
+            {layer = "linear", out_features = 6, name = "classes", output = true},
+            {layer = "linear", out_features = 1, input = "hidden"}])";
+
+DataSource random_images(const Shape& shape, int32_t classes) {
   constexpr int64_t kCount = 8;
+  std::vector<int32_t> labels(classes > 0 ? kCount : 0);
+  for (int32_t i = 0; i < std::ssize(labels); ++i) labels[i] = i % classes;
   const auto pixels = std::make_shared<std::vector<uint8_t>>(kCount * shape.size());
   HostRandom random(1, RandomStream::kSampling);
   for (uint8_t& pixel : *pixels) pixel = static_cast<uint8_t>(random.randint(256));
@@ -47,17 +63,18 @@ DataSource random_images(const Shape& shape) {
                    .height = shape.height,
                    .width = shape.width,
                    .images = pixels->data(),
+                   .labels = labels,
                    .storage = pixels})};
 }
 
 /// Performs Gan::train(), and writes its inputs, gradients and results to `path`.
-void write_step(const std::string& toml, const Shape& sample, const std::string& path) {
+void write_step(const std::string& toml, const Shape& sample, const std::string& path, int32_t classes = 0) {
   // Adam's first step is the sign of the gradient, unless epsilon is large. Some gradients are only rounding errors.
   const Settings settings = resolve_settings(
       toml, path,
       {"algorithm.name=standalone", "world.workers=1", "algorithm.batch_size=3", "run.device=cpu", "run.threads=1",
        "generator.epsilon=1e-3", "discriminator.epsilon=1e-3", "generator.init=torch", "discriminator.init=torch"});
-  TrainContext context(settings, random_images(sample));
+  TrainContext context(settings, random_images(sample, classes));
   Gan gan(context);
   const Model G = gan.add_generator(Place::kWorkers), D = gan.add_discriminator(Place::kWorkers);
   Device& device = *context.device();
@@ -98,8 +115,13 @@ void write_step(const std::string& toml, const Shape& sample, const std::string&
 
   context.world().next_iteration();
   const Samples real = gan.next_batch();
-  step("D", D, gan.discriminator_loss(D, real, gan.generate_for(G, real)));
-  step("G", G, gan.generator_loss(D, real, gan.generate_for(G, real)));
+  const auto with_labels_added = [&](const std::string& name, const Samples& x) {
+    if (x.labels.defined()) add_value(name, x.labels.one_hot());
+    return x;
+  };
+  with_labels_added("y", real);
+  step("D", D, gan.discriminator_loss(D, real, with_labels_added("y0", gan.generate_for(G, real))));
+  step("G", G, gan.generator_loss(D, real, with_labels_added("y1", gan.generate_for(G, real))));
   for (const uint32_t draw : {0, 1}) add_latents(draw);
   add_value("real", real.images);
   if (real.conditions.defined()) add_value("condition", real.conditions);
@@ -129,9 +151,30 @@ TEST(TrainingStep, EqualsPyTorch) {
   write_step(example("pix2pix"), {64, 64, 6}, folder / "pix2pix");
   load_plugin(build_folder() + "/lib/liblayer_and_term.so");
   write_step(kFeatures, {8, 8, 3}, folder / "features");
+  write_step(kClassifier, {4, 4, 3}, folder / "adc_gan", /*classes=*/3);
   const int code = run_python("algorithms/objectives/training_step.py", {folder.path()});
   if (code == kMissingPackages) GTEST_SKIP() << "no Python with PyTorch here";
   EXPECT_EQ(code, 0);
+}
+
+TEST(TrainingStep, AClassifierNeedsLabelsAndItsLogits) {
+  const ScratchFolder folder;
+  const auto step_with = [&](const char* from, const char* to) {
+    return [=, &folder] {
+      write_step(std::regex_replace(kClassifier, std::regex(from), to), {4, 4, 3}, folder / "x", 3);
+    };
+  };
+  const auto without_labels = [&] {
+    write_step(R"(gan.terms = ["adc"]
+                  generator.layers = ["linear 48", {layer = "reshape", height = 4, width = 4, channels = 3}]
+                  discriminator.layers = ["flatten", "linear 1"])",
+               {4, 4, 3}, folder / "x");
+  };
+  expect_refused(
+      {{"no labels", without_labels, "needs class labels", ErrorCode::kUsage},
+       {"no output", step_with("output = \"classes\", ", ""), "out_features = 6, name = \"classes\"",
+        ErrorCode::kUsage},
+       {"too few logits", step_with("out_features = 6", "out_features = 3"), "expected 6 logits", ErrorCode::kUsage}});
 }
 
 }  // namespace training_step_test

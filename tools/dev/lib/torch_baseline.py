@@ -171,11 +171,14 @@ class Network(nn.Module):
             "upsample": lambda x, _: F.interpolate(x, scale_factor=get("scale_factor", 2)),
             "avg_pool2d": lambda x, _: F.avg_pool2d(x, *pool, count_include_pad=bool(get("count_include_pad", True))),
             "max_pool2d": lambda x, _: F.max_pool2d(x, *pool),
+            "adaptive_avg_pool2d": lambda x, _: F.adaptive_avg_pool2d(x, options["output_size"]),
             "crop": lambda x, _: x[:, :, :options["height"], :options["width"]],
             "flatten": lambda x, _: x.reshape(len(x), R, -1).transpose(0, 1),
             "reshape": lambda x, _: x.transpose(0, 1).reshape(x.shape[1], -1, options["height"], options["width"]).contiguous(memory_format=layout),
             "projection": lambda x, y: x[..., :1] + x.gather(2, 1 + y[..., None]),
         }
+        if x.dim() == 3:
+            steps["pixel_norm"] = lambda x, _: x * (x.square().mean(2, keepdim=True) + 1e-8).rsqrt()
         if name not in steps:
             fail(f'the layer "{name}" is not supported here, with {R} replicas and an input of {list(x.shape)}')
         return steps[name]
@@ -203,20 +206,36 @@ class Backbone(nn.Module):
 
 
 class Discriminator(nn.Module):
-    """Holds a Network for the pixels, and one for each input among the backbone's `features` [N, B, C, H, W]."""
+    """Holds a Network for the pixels, and one for each layer that reads the backbone's `features` [N, B, C, H, W]."""
 
     def __init__(self, layers, shape, features, replicas, classes):
         super().__init__()
-        self.replicas, chains = replicas, {}
+        self.replicas, chains = replicas, []  # each with the name of its input
         for layer in layers:
-            chains.setdefault(layer.get("input") or next(reversed(chains), "input"), []).append(layer)
-        self.pixels = Network(chains.pop("input"), shape, replicas, classes)
-        self.heads = nn.ModuleDict({name: Network(chain, features[name].shape[2:], replicas, classes) for name, chain in chains.items()})
+            if "input" in layer or not chains:
+                chains.append((layer.get("input", "input"), []))
+            chains[-1][1].append(layer)
+        self.pixels = Network(dict(chains)["input"], shape, replicas, classes)
+        self.stages = [name for name, _ in chains if name != "input"]
+        self.heads = nn.ModuleList(Network(chain, features[name].shape[2:], replicas, classes) for name, chain in chains if name != "input")
 
     def forward(self, features, labels):
-        """Returns the logits [R, B, patches] of each head."""
-        logits = [head(stacked(features[name]), labels) for name, head in self.heads.items()]
+        """Returns the logits of each head: [R, B, patches], or [R, B, 2 classes] of a classifier."""
+        logits = [head(stacked(features[name]), labels) for name, head in zip(self.stages, self.heads)]
         return [y.transpose(0, 1).flatten(2) if y.dim() == 4 else y for y in logits]
+
+
+def feature_loss(heads, labels, sign, for_generator=False):
+    """Returns the sum of gan.terms, which are in the order of the logits `heads`; sign is as in adversarial_loss()."""
+    loss = 0
+    for term, logits in zip(config["gan"]["terms"], heads):
+        if term["term"] != "adc":  # The other losses cost about the same as the hinge loss.
+            loss = loss + (-logits if for_generator else F.relu(1 - sign[:, None] * logits)).mean()
+        elif for_generator:
+            loss = loss + (logits[..., classes:] - logits[..., :classes]).gather(2, labels[..., None]).mean()
+        else:
+            loss = loss + F.cross_entropy(logits.transpose(1, 2).float(), labels + classes * (sign < 0))
+    return loss
 
 
 def adversarial_loss(logits, labels, sign, for_generator=False):
@@ -241,7 +260,7 @@ def discriminator_loss(D, real, real_labels, fake, fake_labels, features, with_p
     with autocast():
         logits = D.pixels(x, labels) if with_penalty else forward(D.pixels, x, labels)  # torch.compile has no double backward
         heads = forward(D, features, labels) if features else []
-    loss = adversarial_loss(logits, labels, signs) + sum(F.relu(1 - signs[:, None] * y).mean() for y in heads)
+    loss = adversarial_loss(logits, labels, signs) + feature_loss(heads, labels, signs)
     if with_penalty:
         part = {"r1": slice(b), "r2": slice(b, None), "r1r2": slice(None)}[penalty]
         gradient, = torch.autograd.grad(logits[:, part, 0].float().sum(), x, create_graph=True)
@@ -280,7 +299,7 @@ def iteration(number, with_heads=False):
     for D, x, y, features in zip(discriminators, scored.split(R), labels[for_feedback].split(R), split(scored_features)):
         with autocast():
             logits, heads = forward(D.pixels, stacked(x), y), forward(D, features, y) if features else []
-        loss = loss + adversarial_loss(logits, y, 1, for_generator=True) - sum(head.mean() for head in heads)
+        loss = loss + adversarial_loss(logits, y, 1, for_generator=True) + feature_loss(heads, y, 1, for_generator=True)
     feedback, = torch.autograd.grad(loss, scored)
     step_generator.zero_grad()
     X.backward(torch.zeros_like(batches).index_add_(0, for_feedback, feedback, alpha=1 / N).flatten(0, 1).to(X.dtype))
