@@ -196,6 +196,8 @@ AuditData split_training_images(const AuditData& data) {
 
 /// Returns why no classifier can be trained on the real images `train`, or "" if one can.
 std::string why_no_classification(const Dataset& train) {
+  // Images that have masks but no labels get the classes "background" and "foreground", which are no task of the
+  // user's.
   const GeneratorSpec labeling{.class_names = train.class_names(), .annotations = {train.annotations().mask_values}};
   if (labeling.has_foreground_classes())
     return "The classes only say what the masks hold, so no classifier was trained.";

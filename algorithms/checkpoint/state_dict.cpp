@@ -130,8 +130,8 @@ void append_embedding_columns(const Network::Node& node, std::vector<TorchModule
 }
 
 /// Returns one InputColumn for each element of the intermediate result number `value` of `network`. Follows
-/// concatenations back to find out which elements are attributes, one-hot workers or a class embedding. `modules` holds
-/// the network's tensors.
+/// concatenations back to find out which elements are attributes, one-hot workers or a class embedding. All other
+/// elements are ordinary features, whose columns have an empty name. `modules` holds the network's tensors.
 std::vector<InputColumn> columns_of(const Network& network, size_t value, const GeneratorSpec& spec,
                                     std::vector<TorchModule>& modules) {
   const Network::Value& result = network.values()[value];
@@ -152,7 +152,7 @@ std::vector<InputColumn> columns_of(const Network& network, size_t value, const 
     }
     if (!node.parameters.empty()) append_embedding_columns(node, modules, columns);
   }
-  columns.resize(result.shape.size());
+  columns.resize(result.shape.size());  // The remaining elements are ordinary features.
   return columns;
 }
 

@@ -365,8 +365,10 @@ std::vector<std::string> Evaluator::Impl::run_sanity_check(std::span<const uint8
   const auto score_of = [&](std::span<const uint8_t> generated) {
     return score(extractor->extract(generated, half), others);
   };
-  return find_unreliable(score_of(even), score_of(blend_images(even, half, /*times=*/3, /*others=*/1)),
-                         {score_of(blend_images(even, half, /*times=*/1, /*others=*/7)), score_of(noise)});
+  const Scores unchanged = score_of(even);
+  const Scores lightly_blended = score_of(blend_images(even, half, /*times=*/3, /*others=*/1));
+  const Scores heavily_blended = score_of(blend_images(even, half, /*times=*/1, /*others=*/7));
+  return find_unreliable(unchanged, /*damaged=*/lightly_blended, /*bad=*/{heavily_blended, score_of(noise)});
 }
 
 /// Computes the scores that need only summary statistics: the Frechet distances, the Inception score and the total

@@ -396,7 +396,8 @@ int64_t dry_run(const Settings& settings, const DataShape& data, int64_t iterati
 }
 
 ProgramTrace trace_program(Settings settings, const DataShape& data) {
-  settings.set_text("run.rescheduled", "");  // Sites learn it later.
+  // The trace must not depend on whether a deadline has shortened the run, because sites learn that only later.
+  settings.set_text("run.rescheduled", "");
   // DryRun::run() skips iterations that look identical, so it misses code that tests the iteration number without
   // World::every(). The first iterations therefore also run one by one, for at most a few seconds.
   constexpr int64_t kOneByOne = 10'000;

@@ -24,10 +24,10 @@ bool needs_auto_config(const Settings& settings);
 /// Returns whether complete_settings() would leave `settings` as they are. Applies no rule, so it is cheap.
 bool is_complete(const Settings& settings, const DataShape& data);
 
-/// Returns `settings` with nothing left to choose, for `data` and for run.device on each of `processes`. This is the
-/// last step that changes a run's settings. With data at sites, world.workers becomes their number of workers. Without
-/// a budget, a GPU trains for as many minutes as two CPU cores need for their default budget, or fewer. Collective;
-/// only rank 0 looks at its device.
+/// Replaces every automatic value in `settings` with one that suits `data` and the devices of the `processes`. This is
+/// the last step that changes a run's settings. With data at sites, world.workers becomes their number of workers. On a
+/// GPU, the default budget is a time limit, which is at most the time that a default run takes on two CPU cores.
+/// Collective; only rank 0 looks at its device.
 Settings complete_settings(Settings settings, const DataShape& data, Communicator& processes);
 /// Works like complete_settings() for CPUs, but ignores run.minutes, which makes it a pure function.
 Settings auto_config(Settings settings, const DataShape& data);

@@ -198,7 +198,7 @@ class World {
   Value gather(const Value& x, std::vector<bool>* accepted = nullptr);
   /// Sends all of the server's `x` to each worker. Its backward pass is the sum.
   Value broadcast(const Value& x);
-  /// Sends the server's images and labels to one worker, and returns them as constants for on({worker}).
+  /// Sends the server's images and labels to one worker. The result has no gradient, and is valid only in its on().
   Samples send(int64_t worker, const Samples& x);
   /// Sends the `x` of one worker to the server, and returns it as a constant.
   Value recv(int64_t worker, const Value& x);

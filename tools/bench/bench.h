@@ -47,7 +47,7 @@ inline double now() {
 }
 /// Returns the seconds for which the threads of this process have waited for a core; 0 if Linux does not record them.
 double seconds_waiting();
-/// Returns a quantile of at least one value; by default, the median.
+/// Returns the quantile `q` of `values`, which must not be empty; by default, the median.
 double quantile(std::vector<double> values, double q = 0.5);
 /// Returns the interquartile range divided by the median.
 double noise(const std::vector<double>& times);

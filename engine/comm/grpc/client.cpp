@@ -296,6 +296,7 @@ const char* Client::apply(const wire::Failure& failure) {
   if (is_site() && (all_ready_ || !adds_rank)) return "a failure that contradicts its earlier frames";
   away_ = failed_ = *absent;
   ++failures_;
+  // Keep only the links of the generation in use. The others held early data for one that this failure has superseded.
   std::erase_if(links_, [&](const auto& link) { return link.first.first != generation_; });
   // A failed rank no longer rejoins, even if an earlier decision says so.
   for (auto& [iteration, decision] : decisions_) {
