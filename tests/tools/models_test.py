@@ -319,6 +319,21 @@ class Automatic(Case):
         self.assertIn("at least 8 x 8", self.agon(f"train {self.images('tiny.npz', 6)} {train} --out tiny", 2))
         self.assertIn("cannot get the model", self.agon(f"plan --data gray.npz {self.FAST} discriminator.backbone=lab/unknown", 3))
 
+    def test_several_classes_get_an_auxiliary_classifier(self):
+        pixels = np.random.default_rng(0).integers(256, size=(60, 32, 32, 3), dtype=np.uint8)
+
+        def has_classifier(run, classes, settings=""):
+            np.savez(f"{classes}.npz", x=pixels, y=np.arange(60) % classes)
+            self.agon(f"train --data {classes}.npz --iterations 2 --out {run} {self.FAST} discriminator.backbone=lab/tiny {settings}")
+            return 'term = "adc"' in Path(run, "config.toml").read_text()
+
+        self.assertFalse(has_classifier("one", 1))
+        self.assertFalse(has_classifier("unlabeled", 3, "gan.conditional=no"))
+        for name in "md-gan", "md-gan-async", "ua-gan", "f2u", "fl-gan", "cyclic", "ren-serial", "lipizzaner":
+            self.assertTrue(has_classifier(name, 3, f"algorithm.name={name} world.workers=4"), name)
+        for source in "md-gan", "unlabeled":  # fine-tuning with other classes
+            self.assertTrue(has_classifier(f"from-{source}", 5, f"generator.init_from={source} discriminator.init_from={source}"))
+
     def test_starts_without_heads_from_a_run_with_them(self):
         train = f"train {self.images('color.npz', 32)} --iterations 1 {self.FAST}"
         self.agon(f"{train} discriminator.backbone=lab/tiny --out heads")

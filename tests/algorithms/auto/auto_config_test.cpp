@@ -8,13 +8,11 @@
 
 #include "algorithms/core/make_gan_config.h"
 #include "algorithms/core/registry.h"
-#include "algorithms/metrics/extractor.h"
 #include "algorithms/plan/plan.h"
 #include "algorithms/presets/presets.h"
 #include "algorithms/train/trainer.h"
 #include "datasets/synthetic/synthetic.h"
 #include "engine/io/checksum.h"
-#include "engine/nn/graph/model_hub.h"
 #include "tests/support/folders.h"
 #include "tests/support/refused.h"
 
@@ -378,24 +376,6 @@ TEST(AutoConfig, EveryAlgorithmGetsMdGansRecipe) {
       EXPECT_GT(rival.integer("teacher.steps"), 0) << name;
       EXPECT_EQ(rival.integer("algorithm.batch_size"), name == "md-gan" ? 2 : 8) << name;
     }
-  }
-}
-
-TEST(AutoConfig, SeveralClassesGetAnAuxiliaryClassifierWithEveryAlgorithm) {
-  if (const std::string reason = model_problem(kDefaultBackbone); !reason.empty())
-    GTEST_SKIP() << "needs the model hub: " << reason;
-  const auto has_classifier = [](const Settings& settings) {
-    return settings.raw("gan.terms").back()["term"] == "adc";
-  };
-  const auto images = [](int64_t classes) {
-    return DataShape{.sample = {64, 64, 3}, .classes = classes, .count = 2000};
-  };
-  for (const int64_t classes : {0, 1}) EXPECT_FALSE(has_classifier(auto_config(unresolved(), images(classes))));
-  EXPECT_FALSE(has_classifier(auto_config(unresolved({"gan.conditional=no"}), images(8))));
-  for (const auto& [name, kind] : algorithm_kinds()) {
-    const Settings settings = auto_config(unresolved({"algorithm.name=" + name}), images(8));
-    EXPECT_TRUE(has_classifier(settings)) << name;
-    EXPECT_NO_THROW(plan(settings, images(8))) << name;
   }
 }
 
