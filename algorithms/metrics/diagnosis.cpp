@@ -367,17 +367,17 @@ SiteReport inspect_site(const DiagnosticSamples& samples, Teacher* teacher, cons
   SiteReport report;
   report.collapsed_class = find_collapsed_class(samples.by_class, real, indices);
   const bool predicts_classes = teacher && teacher->task().classes > 0;
-  const bool predicts_masks = teacher && teacher->task().mask_channels > 0;
+  const bool tests_masks = teacher && teacher->task().mask_channels > 0 && real.annotations().masks;
   if (compares_looks && std::ssize(indices) >= kMinImages) {
     compare_thumbnails(samples.typical, real, indices, share, report);
-    if (predicts_masks) report.mask_area = compare_mask_areas(*teacher, samples.typical, real, indices);
+    if (tests_masks) report.mask_area = compare_mask_areas(*teacher, samples.typical, real, indices);
   }
   // All sites together test the teacher on about half as many images as there are samples, which bounds the time.
   const auto sample_count = static_cast<double>(samples.typical.count());
   const int64_t class_tests = std::max<int64_t>(kMinImages, std::llround(sample_count * share / 2));
   const int64_t mask_tests = class_tests / 2;  // Fewer images suffice, because each of their pixels is a test.
   if (predicts_classes) report.class_recall = teacher_class_recall(*teacher, real, indices, class_tests);
-  if (predicts_masks) measure_mask_recalls(*teacher, real, indices, mask_tests, report);
+  if (tests_masks) measure_mask_recalls(*teacher, real, indices, mask_tests, report);
   return report;
 }
 

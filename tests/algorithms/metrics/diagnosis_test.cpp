@@ -128,6 +128,18 @@ TEST(Diagnosis, ComparesTheAreasOfMasks) {
   EXPECT_EQ(diagnose(60), "");
 }
 
+TEST(Diagnosis, DoesNotTestMasksOnImagesWithoutAny) {  // A test split may have labels, but no masks.
+  const Dataset samples = images(1, [](int64_t) { return Look(); });
+  const SupervisedTask task{{kSize, kSize, 3}, 2, 1};
+  const auto network = task.network("teacher");
+  Teacher teacher(open_device("cpu", 1), task,
+                  {std::vector<float>(network->parameters()), std::vector<float>(network->state())});
+  const SiteReport report = inspect_site({samples, samples}, &teacher, samples, {}, 1);
+  EXPECT_GE(report.class_recall, 0);
+  EXPECT_EQ(report.foreground_recall, -1);
+  EXPECT_EQ(report.mask_area, -1);
+}
+
 TEST(Diagnosis, GuessingDependsOnTheClassesOfTheSites) {
   const auto diagnose = [](int32_t recall) {  // Always naming class 0 gets 50% at both sites.
     return diagnose_teacher(
