@@ -63,9 +63,12 @@ struct InputColumn {
 struct TorchModule {
   std::string path;                                  ///< "main.0"
   std::map<std::string, const TorchArray*> tensors;  ///< by "weight", "bias", "u", "v", "running_mean", ...
-  /// The weight's row for class 0: 0 in an embedding, 1 in a discriminator's last layer, and -1 without rows for
-  /// classes.
+  /// The weight's row for class 0: 0 in an embedding or a classifier, 1 in a discriminator's last layer, and -1 without
+  /// rows for classes.
   int64_t first_class_row = -1;
+  /// How often the rows run through all classes, if this is an auxiliary classifier; otherwise 0. ADC-GAN's has one
+  /// logit for each real class, followed by one for each generated class.
+  int64_t logits_per_class = 0;
   bool is_matrix = false;                 ///< a dense layer or a convolution
   bool is_factor = false;                 ///< an embedding that multiplies its input
   std::vector<InputColumn> columns = {};  ///< the inputs, if this is a linear layer of a known network
@@ -156,15 +159,24 @@ std::vector<InputColumn> columns_of(const Network& network, size_t value, const 
   return columns;
 }
 
-/// Fills in is_matrix, is_factor, first_class_row and columns of the `modules`, from the layers of `network` that they
-/// belong to.
+/// Marks `module`, the last layer before an output of a discriminator, as an auxiliary classifier if it has one or two
+/// rows for each of the `classes`.
+void mark_classifier(TorchModule& module, int64_t classes) {
+  const int64_t rows = module.main()->shape.front();
+  const bool is_linear = !module.columns.empty();
+  if (!is_linear || classes < 2 || (rows != classes && rows != 2 * classes)) return;
+  module.first_class_row = 0;
+  module.logits_per_class = rows / classes;
+}
+
+/// Fills in all fields of the `modules` but their paths and tensors, from the layers of `network` that they belong to.
 void describe_modules(std::vector<TorchModule>& modules, const Network& network, const GeneratorSpec& spec) {
   TorchModule* last = nullptr;
-  // An output layer of the discriminator has one row for real/fake, followed by one for each class.
+  // An output layer of the discriminator has one row for real/fake and then one for each class, or it is a classifier.
   const auto mark_head = [&](TorchModule* module) {
-    if (network.name() == "discriminator" && module && module->is_matrix &&
-        module->main()->shape.front() == 1 + spec.classes)
-      module->first_class_row = 1;
+    if (network.name() != "discriminator" || !module || !module->is_matrix) return;
+    if (module->main()->shape.front() == 1 + spec.classes) module->first_class_row = 1;
+    mark_classifier(*module, spec.classes);
   };
   for (const Network::Node& node : network.nodes()) {
     for (const Parameter& parameter : node.parameters) {
@@ -221,6 +233,9 @@ using ModuleList = std::vector<const TorchModule*>;
 bool module_fits(const TorchModule& target, const TorchModule& other, bool other_classes) {
   const TorchArray& a = *target.main();
   const TorchArray& b = *other.main();
+  // A classifier takes only a classifier of its kind, or else a layer of the same shape from an unknown network.
+  const bool is_unknown_layer = other.columns.empty() && !other_classes;
+  if (target.logits_per_class != other.logits_per_class && !is_unknown_layer) return false;
   const bool same_inputs = other_classes && !target.columns.empty() && b.shape.size() == 2 &&
                            ordinary_inputs(target) == ordinary_inputs(other);
   if (target.first_class_row < 0) return other_classes ? same_inputs && a.shape[0] == b.shape[0] : a.shape == b.shape;
@@ -471,7 +486,7 @@ struct ModuleCopier {
       const bool fits = has_class_rows ? row_size(from) == row_size(*to) && from.shape[0] == module.main()->shape[0]
                                        : from.shape == to->shape;
       if (!fits) continue;
-      if (has_class_rows) copy.rows = match_class_rows(from, target.first_class_row);
+      if (has_class_rows) copy.rows = match_class_rows(from, target);
       copy_values(copy, has_class_rows ? row_size(*to) : std::ssize(to->values));
       done.insert({module.find(name), to});
     }
@@ -487,12 +502,18 @@ struct ModuleCopier {
     return sigma;
   }
 
-  /// Returns TensorCopy::rows for a tensor with a row for each class, and records the classes that `from` lacks.
-  std::vector<int64_t> match_class_rows(const TorchArray& from, int64_t first_class_row) {
-    std::vector<int64_t> rows(first_class_row, 0);
-    for (const int64_t match : match_classes(spec, source.class_names, from.shape[0] - first_class_row)) {
-      if (match < 0) new_classes.insert(std::ssize(rows) - first_class_row);
-      rows.push_back(match < 0 ? -1 : first_class_row + match);
+  /// Returns TensorCopy::rows for a tensor of `target` with rows for classes, and records the classes that `from`
+  /// lacks.
+  std::vector<int64_t> match_class_rows(const TorchArray& from, const TorchModule& target) {
+    const int64_t blocks = std::max<int64_t>(1, target.logits_per_class);  // Each block has one row for each class.
+    const int64_t source_classes = (from.shape[0] - target.first_class_row) / blocks;
+    const std::vector<int64_t> matches = match_classes(spec, source.class_names, source_classes);
+    for (int64_t k = 0; k < std::ssize(matches); ++k)
+      if (matches[k] < 0) new_classes.insert(k);
+    std::vector<int64_t> rows(target.first_class_row, 0);
+    for (int64_t block = 0; block < blocks; ++block) {
+      const int64_t first_row = target.first_class_row + block * source_classes;
+      for (const int64_t match : matches) rows.push_back(match < 0 ? -1 : first_row + match);
     }
     return rows;
   }

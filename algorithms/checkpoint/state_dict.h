@@ -32,10 +32,10 @@ StateDict read_state_dict(const SafetensorsFile& file, const std::string& networ
 
 /// Matches the modules of `source` with the layers of `network`, which is for the classes of `spec`. Modules of equal
 /// shape are paired in the order of the numbers in their names if that is unambiguous, and otherwise by name. The rows
-/// of class embeddings and of the discriminator's head are matched by class name. A linear layer keeps the weights of
-/// the inputs that both have if a class embedding or attributes are added or removed: new inputs get the weight 0, and
-/// removed ones enter the bias at their mean.
-/// Throws Error(kData) if no weight matrix matches, or if a matching tensor is not finite.
+/// of class embeddings, discriminator heads and classifiers are matched by class name. A linear layer keeps the weights
+/// of the inputs that both have if a class embedding or attributes are added or removed: new inputs get the weight 0,
+/// and removed ones enter the bias at their mean. Throws Error(kData) if no weight matrix matches, or if a matching
+/// tensor is not finite.
 LoadedWeights load_state_dict(const StateDict& source, const Network& network, const GeneratorSpec& spec);
 
 }  // namespace agon

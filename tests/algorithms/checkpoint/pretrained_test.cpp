@@ -6,6 +6,7 @@
 #include "algorithms/conformance/conformance.h"
 #include "algorithms/core/data_shape.h"
 #include "algorithms/core/registry.h"
+#include "algorithms/objectives/term.h"
 #include "algorithms/train/run_folder.h"
 #include "algorithms/train/trainer.h"
 #include "engine/checkpoint/checkpoint_files.h"
@@ -166,6 +167,55 @@ TEST(InitFrom, MatchesClassesByName) {
       ASSERT_EQ(now.at(table)[i],
                 rows[i / size] < 0 ? fresh.at(model).at(table)[i] : old.at(table)[rows[i / size] * size + i % size])
           << model << " " << i;
+  }
+}
+
+const TermRegistration plain_classifier{
+    {.name = "plain-classifier", .role = TermKind::Role::kClassifier, .make = [](const Arguments&) {
+       const auto loss = [](const Samples& /*real*/, const Samples& fake) {
+         return cross_entropy(fake.images, fake.labels.one_hot());
+       };
+       return Term{.discriminator_loss = loss, .generator_loss = loss};
+     }}};
+
+/// Returns settings whose discriminator has an auxiliary classifier, which the given `term` trains.
+Settings with_classifier(const std::string& term, int64_t logits, const Names& keys) {
+  const std::string toml = fmt::format(
+      R"(generator.layers = ["linear 4", {{layer = "reshape", height = 2, width = 2, channels = 1}}]
+         discriminator.layers = ["flatten", {{layer = "linear", out_features = 20, name = "x"}},
+                                 {{layer = "linear", out_features = {}, name = "classes", output = true}},
+                                 {{layer = "linear", out_features = 1, input = "x", name = "score"}}]
+         gan = {{latent_dim = 3, terms = [{{term = "{}", output = "classes"}}]}}
+         world.workers = 1
+         run = {{iterations = 2, evaluate_every = 0}})",
+      logits, term);
+  return settings_of(toml, keys);
+}
+
+TEST(InitFrom, MatchesTheClassesOfAnAuxiliaryClassifierByName) {
+  const Names old_classes = {"cat", "dog", "eel"};
+  for (const auto& [term, blocks] : {std::pair{"plain-classifier", 1}, {"adc", 2}}) {
+    const ScratchFolder folder;
+    Trainer before(with_classifier(term, 3 * blocks, {}), images(old_classes, 2));
+    before.add_observer(std::make_shared<RunFolder>(folder / "run", false));
+    before.set_checkpoint_folder(folder / "run/checkpoints");
+    before.fit();
+    for (const Names& classes : {Names{"eel", "cat"}, {"eel", "owl", "cat"}, {"owl", "eel", "dog", "cat"}}) {
+      const int64_t K = std::ssize(classes);
+      Trainer after(with_classifier(term, K * blocks, init_from(folder / "run", {"run.seed=9"})), images(classes, 2));
+      const auto fresh = tensors_of(after, "discriminators");
+      PretrainedWeights(after.context()).apply();
+      const auto old = tensors_of(before, "discriminators"), now = tensors_of(after, "discriminators");
+      EXPECT_EQ(now.at("score.weight"), old.at("score.weight"));
+      for (const auto& [name, width] : {std::pair{"classes.weight", 20}, {"classes.bias", 1}})
+        for (int64_t i = 0; i < K * blocks * width; ++i) {
+          const int64_t row = i / width;
+          const int64_t old_class = std::ranges::find(old_classes, classes[row % K]) - old_classes.begin();
+          const int64_t old_row = row / K * 3 + old_class;
+          const float expected = old_class == 3 ? fresh.at(name)[i] : old.at(name)[old_row * width + i % width];
+          ASSERT_EQ(now.at(name)[i], expected) << term << " with " << K << " classes: " << name << " " << i;
+        }
+    }
   }
 }
 
