@@ -9,15 +9,15 @@
 namespace agon {
 namespace {
 
-/// Returns the mean score over clusters (patients), which have `weights` scores that add up to `sums`. The 95% interval
-/// is Student's t on the cluster-robust standard error, clipped to [lowest, 1].
-Proportion clustered_mean(const std::vector<double>& sums, const std::vector<double>& weights, double lowest) {
+/// Returns the mean of all scores, which come in clusters (patients): cluster i has counts[i] scores, whose sum is
+/// sums[i]. The 95% interval is Student's t on the cluster-robust standard error, clipped to [lowest, 1].
+Proportion clustered_mean(const std::vector<double>& sums, const std::vector<double>& counts, double lowest) {
   const auto clusters = static_cast<double>(sums.size());
-  const double total = std::accumulate(weights.begin(), weights.end(), 0.0);
-  const double mean = std::accumulate(sums.begin(), sums.end(), 0.0) / total;
+  const double total_count = std::accumulate(counts.begin(), counts.end(), 0.0);
+  const double mean = std::accumulate(sums.begin(), sums.end(), 0.0) / total_count;
   if (clusters < 2) return {mean, lowest, 1};
   double variance = 0;
-  for (size_t i = 0; i < sums.size(); ++i) variance += std::pow((sums[i] - mean * weights[i]) / total, 2);
+  for (size_t i = 0; i < sums.size(); ++i) variance += std::pow((sums[i] - mean * counts[i]) / total_count, 2);
   const double radius = student_radius(std::ssize(sums) - 1) * std::sqrt(variance * clusters / (clusters - 1));
   return {mean, std::max(lowest, mean - radius), std::min(1.0, mean + radius)};
 }

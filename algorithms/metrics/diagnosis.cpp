@@ -98,31 +98,34 @@ double quantile(VectorXd values, double q) {
 }
 
 /// Returns how far each image in `queries` is from the distribution of the `reference` images. Both are results of
-/// thumbnails(). For each principal component of the reference colors, it fits a Gaussian to the first half of
-/// `reference`, and computes the Mahalanobis distance. It divides that by quantile `q` of the distances of the second
-/// half, so that 1 is an ordinary distance. An image's result is its maximum over the components.
+/// thumbnails(), [images * kPixels, colors]. For each principal component of the reference colors, it fits a Gaussian
+/// to the first half of `reference`, and computes the Mahalanobis distance. It divides that by quantile `q` of the
+/// distances of the second half, so that 1 is an ordinary distance. An image's result is its maximum over the
+/// components.
 VectorXd distances(const MatrixXd& queries, const MatrixXd& reference, double q) {
   const MatrixXd centered = reference.rowwise() - reference.colwise().mean();
-  const MatrixXd colors = linalg::eigh(linalg::matmul_tn(centered, centered)).vectors;
+  const MatrixXd color_axes = linalg::eigh(linalg::matmul_tn(centered, centered)).vectors;
   VectorXd largest = VectorXd::Zero(queries.rows() / kPixels);
-  for (int64_t c = 0; c < colors.cols(); ++c) {
-    const auto in_color = [&](const MatrixXd& images) -> MatrixXd {  // [kPixels, images]
-      return linalg::matmul(images, colors.col(c)).reshaped(kPixels, images.rows() / kPixels);
+  for (int64_t c = 0; c < color_axes.cols(); ++c) {
+    const auto project_on_axis = [&](const MatrixXd& images) -> MatrixXd {  // [kPixels, images]
+      return linalg::matmul(images, color_axes.col(c)).reshaped(kPixels, images.rows() / kPixels);
     };
-    const MatrixXd projected = in_color(reference);
-    const MatrixXd fit = projected.leftCols(projected.cols() / 2);
-    const VectorXd mean = fit.rowwise().mean();
-    const MatrixXd rows = (fit.colwise() - mean).transpose();
-    MatrixXd covariance = linalg::matmul_tn(rows, rows) / static_cast<double>(rows.rows());
-    // Tolerates small errors where the reference does not vary, as in a black border.
-    covariance.diagonal().array() += std::pow(1 + 0.1 * std::sqrt((fit.array() - fit.mean()).square().mean()), 2);
+    const MatrixXd projected = project_on_axis(reference);
+    const MatrixXd first_half = projected.leftCols(projected.cols() / 2);
+    const VectorXd mean = first_half.rowwise().mean();
+    const MatrixXd deviations = (first_half.colwise() - mean).transpose();
+    MatrixXd covariance = linalg::matmul_tn(deviations, deviations) / static_cast<double>(deviations.rows());
+    // Tolerate small errors where the reference does not vary, as in a black border.
+    const double contrast = std::sqrt((first_half.array() - first_half.mean()).square().mean());
+    const double tolerated_noise = 1 + 0.1 * contrast;  // in gray levels
+    covariance.diagonal().array() += std::pow(tolerated_noise, 2);
     const MatrixXd precision = linalg::inverse_spd(covariance);
     const auto distance = [&](MatrixXd x) -> VectorXd {
       x.colwise() -= mean;
       return x.cwiseProduct(linalg::matmul(precision, x)).colwise().mean().cwiseSqrt().transpose();
     };
     const double unit = std::max(0.5, quantile(distance(projected.rightCols(projected.cols() / 2)), q));
-    largest = largest.cwiseMax(distance(in_color(queries)) / unit);
+    largest = largest.cwiseMax(distance(project_on_axis(queries)) / unit);
   }
   return largest;
 }

@@ -14,8 +14,8 @@ namespace agon {
 
 /// Defines one term of the objective by the functions that its TermKind::Role calls for. Each returns one number.
 struct Term {
-  /// Computes a loss of a real and a generated batch. If the term reads an output of the discriminator, that takes the
-  /// place of their `images`.
+  /// Computes a loss from a real and a generated batch. If the term reads an output of the discriminator, `real.images`
+  /// and `fake.images` hold that output, such as the logits, instead of the images.
   using Loss = std::function<Value(const Samples& real, const Samples& fake)>;
   /// Applies the discriminator, and returns the logits whose sum a penalty differentiates.
   using Critic = std::function<Value(const Samples& x)>;

@@ -270,6 +270,7 @@ std::vector<std::vector<SendRecv>> group_ops(std::span<const P2POp> ops, int ran
   std::vector<std::vector<SendRecv>> groups;
   for (size_t i = 0; i < ops.size(); ++i) {
     const P2POp& op = ops[i];
+    // Count the ops of all ranks, so that a send and its receive are in the same group. Otherwise they could deadlock.
     if (i % kMaxOpsPerGroup == 0) groups.emplace_back();
     if (op.from == rank)
       groups.back().push_back(

@@ -164,7 +164,8 @@ class World {
   Value random_labels(int64_t batch, int64_t classes, Place place = Place::kServer);
   /// Returns a constant [batch, shape] with equal elements.
   Value full(int64_t batch, const Shape& shape, double value, Place place = Place::kServer);
-  /// Returns rank 0's `values` as [batch, shape] on the server. Throws Error(kUsage) if their number differs.
+  /// Returns rank 0's `values` as [batch, shape] on the server. `format` is their order, and is required for images
+  /// with several channels. Throws Error(kUsage) unless there are batch * shape.size() values.
   Value from_host(int64_t batch, const Shape& shape, const std::vector<float>& values,
                   std::optional<MemoryFormat> format = {});
   /// Returns values(worker) on each worker, like from_host(). Only the worker's own process calls the function.
@@ -198,7 +199,8 @@ class World {
   Value gather(const Value& x, std::vector<bool>* accepted = nullptr);
   /// Sends all of the server's `x` to each worker. Its backward pass is the sum.
   Value broadcast(const Value& x);
-  /// Sends the server's images and labels to one worker. The result has no gradient, and is valid only in its on().
+  /// Sends the server's images and labels to `worker`, and returns that worker's copy, which has no gradient. Use the
+  /// copy only inside on({worker}, ...).
   Samples send(int64_t worker, const Samples& x);
   /// Sends the `x` of one worker to the server, and returns it as a constant.
   Value recv(int64_t worker, const Value& x);

@@ -118,20 +118,23 @@ class ImageGroups {
       for (int64_t i = 0; i < count; ++i) body(first + i, i);
     });
   }
-  /// Returns the sums [cols] of value(element, position in its strip) over the pixels.
+  /// Returns the sums [cols] of value(element, position in its strip) over the pixels. A strip is one or more whole
+  /// pixels of `cols` channels each, so that the inner loop is long enough to vectorize.
   std::vector<double> sums(auto value) const {
     constexpr int64_t kStrips = 64;  // strips that are summed in float, before the sum continues in double
-    const int64_t width = strip_width(op_.cols), step = kStrips * (width / op_.cols);
+    const int64_t strip_size = strip_width(op_.cols);
+    const int64_t pixels_per_block = kStrips * (strip_size / op_.cols);
     std::vector<double> total(op_.cols);
-    float* __restrict strip = scratch(kStripSlot, width);
-    for (int64_t begin = 0; begin < op_.pixels; begin += step) {
-      std::fill_n(strip, width, 0.f);
-      each_strip(begin, std::min(op_.pixels, begin + step), op_.cols, [=](int64_t first, int64_t count) {
+    float* __restrict partial_sums = scratch(kStripSlot, strip_size);
+    for (int64_t begin = 0; begin < op_.pixels; begin += pixels_per_block) {
+      std::fill_n(partial_sums, strip_size, 0.f);
+      each_strip(begin, std::min(op_.pixels, begin + pixels_per_block), op_.cols, [=](int64_t first, int64_t count) {
 #pragma GCC ivdep
-        for (int64_t i = 0; i < count; ++i) strip[i] += value(first + i, i);
+        for (int64_t i = 0; i < count; ++i) partial_sums[i] += value(first + i, i);
       });
-      for (int64_t i = 0; i < width; i += op_.cols)
-        for (int64_t j = 0; j < op_.cols; ++j) total[j] += strip[i + j];
+      // Add each pixel of the strip to the channels' totals.
+      for (int64_t i = 0; i < strip_size; i += op_.cols)
+        for (int64_t j = 0; j < op_.cols; ++j) total[j] += partial_sums[i + j];
     }
     return total;
   }

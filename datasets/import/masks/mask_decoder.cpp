@@ -250,21 +250,26 @@ std::vector<int32_t> MaskDecoder::take_strays(std::vector<int32_t>& found) const
     background_pixels = std::max(background_pixels, pixels_of(value));
   }
   const int64_t foreground_pixels = total_pixels - background_pixels;
+  const bool are_class_numbers = !found.empty() && found.back() < 128;  // rather than gray levels
   int64_t stray_pixels = 0;
   std::vector<int32_t> strays;
   std::vector<int32_t> classes;
   for (const int32_t value : found) {
     const Use& use = uses_[codes_.at(value)];
     // A value that fills no area may still be a class of points or thin lines, if it is common and has the next number.
-    const bool is_common = 4 * use.masks > masks_ || use.pixels >= 5 * use.masks;
-    const bool is_next_number = !classes.empty() && value == classes.back() + 1 && found.back() < 128;
+    const bool is_in_many_masks = 4 * use.masks > masks_;
+    const bool has_several_pixels_per_mask = use.pixels >= 5 * use.masks;
+    const bool is_common = is_in_many_masks || has_several_pixels_per_mask;
+    const bool is_next_number = are_class_numbers && !classes.empty() && value == classes.back() + 1;
     const bool is_regular = value == 0 || (is_common && is_next_number);
-    const bool is_stray = !use.has_area && !is_regular && 100 * use.pixels < foreground_pixels;
+    const bool is_tiny = 100 * use.pixels < foreground_pixels;  // below 1% of the foreground
+    const bool is_stray = is_tiny && !use.has_area && !is_regular;
     (is_stray ? strays : classes).push_back(value);
     if (is_stray) stray_pixels += use.pixels;
   }
-  // If the strays together exceed 5% of the foreground, they are no accident.
-  if (codes_.size() >= kIgnoredPixel || 20 * stray_pixels > foreground_pixels) return {};
+  const bool are_codes_exhausted = codes_.size() >= kIgnoredPixel;
+  const bool are_too_many_for_accident = 20 * stray_pixels > foreground_pixels;  // over 5% of the foreground
+  if (are_codes_exhausted || are_too_many_for_accident) return {};
   found = classes;
   return strays;
 }

@@ -158,8 +158,12 @@ enum class Curvature {
 /// Says which work of neighboring layers a layer can fuse into its own kernels. Network::steps() omits fused layers.
 enum class Fuses {
   kNothing,
-  kActivation,  ///< the activation of LayerContext::epilogue, and LayerContext::dy_factor, except in second order
-  kEpilogue,    ///< all of LayerContext::epilogue, dy_factor and dx_epilogue; the layer has one input
+  /// The layer applies the activation of LayerContext::epilogue to y, and multiplies dy by LayerContext::dy_factor in
+  /// the backward pass. Networks with second derivatives do not use this.
+  kActivation,
+  /// The layer applies all of LayerContext::epilogue to y. In the backward pass, it multiplies dy by
+  /// LayerContext::dy_factor, and applies LayerContext::dx_epilogue to dx. Only for layers with one input.
+  kEpilogue,
 };
 
 /// Names a computation that fusion or an algorithm recognizes, whichever layer performs it.
