@@ -261,7 +261,7 @@ Router::Models Router::combine(const Models& models, const ops::Mix::Rows& matri
 
   // Fetch and sum the models chunk by chunk. Robust rules are not chunked, because Krum compares whole arrays.
   const int64_t columns = longest_array_of(models.arrays);
-  const bool is_chunked = needs_transfer && aggregation.rule == Aggregation::Rule::kMean;
+  const bool is_chunked = needs_transfer && columns > 0 && aggregation.rule == Aggregation::Rule::kMean;
   const int64_t chunk = is_chunked ? columns_per_transfer(models.arrays, requests) : columns;
   for (int64_t begin = 0; begin < columns; begin += chunk) {
     ModelArrays terms = columns_of(models.arrays, begin, chunk);

@@ -142,6 +142,16 @@ TEST(TrainingLoop, WeightsAndGradientsAreValues) {
   EXPECT_MISTAKE("has no gradients", D.gradients());
 }
 
+TEST(TrainingLoop, AveragesModelsWithoutParameters) {
+  run_as_processes(3, [](std::shared_ptr<Communicator> processes) {
+    World world(open_device("cpu", 1), 2, 1, {processes});
+    const Model D = world.worker_model(sequential("D", {}, {"scale 2"}));
+    world.next_iteration();
+    world.average(D);
+    EXPECT_EQ(D(world.full(1, {}, 3, kWorkers)).item(), 6);
+  });
+}
+
 TEST(TrainingLoop, AScatterCompressesAndAggregates) {
   World world(test_device(), 4, 1);
   const Value x = world.from_host(2, kPair, {1, 2, 3, 1.001f}), labels = x.argmax();
