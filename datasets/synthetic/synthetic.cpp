@@ -30,7 +30,8 @@ std::vector<std::string> synthetic_names() {
 const SyntheticSet& synthetic_set(const std::string& name) {
   for (const SyntheticSet& set : synthetic_sets())
     if (set.name == name) return set;
-  fail(ErrorCode::kUsage, "unknown built-in dataset \"{}\"; expected {}", name, format_list(synthetic_names(), "or"));
+  fail(ErrorCode::kUsage, "unknown built-in dataset \"{}\"; did you mean \"{}\"? Available: {}", name,
+       nearest(name, synthetic_names()), format_list(synthetic_names()));
 }
 
 DataSource synthesize(const std::string& name, const SyntheticOptions& options) {
