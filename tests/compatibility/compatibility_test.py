@@ -184,6 +184,9 @@ class CompatibilityTest(unittest.TestCase):
         Path("sweep.toml").write_text('base = "md-gan-ring-mlp"\nset = {privacy.epsilon = 1}')
         shutil.copy("data.safetensors", "summary.safetensors")
         edit("summary.safetensors", "agon dataset", "agon data summary")
+        with open("run/config.toml", "a") as config:  # Development builds wrote this into every run, and it asks for nothing.
+            config.write('\n[privacy]\nepsilon = 0.0\ndelta = 1e-05\nunit = ""\nattribute_ranges = ""\n')
+        agon("train run --out without-privacy --iterations 1")
         shutil.copytree("run", "private")
         edit("private/config.toml", r"(?s)(\[privacy\].*?\nepsilon = )0.0", r"\g<1>1.0")
         for name, old, new in ("misspelled", r"\[privacy\]", "[privacy]\nepsilom = 1.0"), ("merf", r'name = "[a-z-]+"', 'name = "dp-merf"'):
