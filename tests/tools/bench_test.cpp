@@ -127,6 +127,12 @@ TEST_F(BenchTest, TimesCollectivesOverRanks) {
   EXPECT_NE(too_many.err.find("there are only 3"), std::string::npos) << too_many.err;
 }
 
+TEST_F(BenchTest, IterationOutlastsTheScheduleOfAShortRun) {
+  const json result =
+      iteration("md-gan-ring-mlp --iterations 3 --set run.iterations=1 --set generator.schedule=linear");
+  EXPECT_EQ(result["iterations"], 3);
+}
+
 TEST_F(BenchTest, IterationReportsRooflineAndPlannedMemory) {
   const std::string settings = "md-gan-mnist-mlp --set world.workers=3 --set algorithm.kappa=2";
   const json result = iteration(settings + " --device cpu --threads 1 --iterations 3"), planned = plan(settings);

@@ -156,11 +156,20 @@ IterationSeconds time_iterations(TrainContext& context, Algorithm& algorithm, in
   return {.wall = per_iteration(Clock::now()), .queueing = per_iteration(queued)};
 }
 
+constexpr int64_t kMaxDefaultIterations = 100000;
+
 /// Estimates how many iterations take three seconds, by timing a few.
 int64_t default_iteration_count(TrainContext& context, Algorithm& algorithm) {
   constexpr double kSeconds = 3;
   const double seconds_each = time_iterations(context, algorithm, /*count=*/3).wall;
-  return std::clamp<int64_t>(static_cast<int64_t>(kSeconds / seconds_each), 5, 100000);
+  return std::clamp<int64_t>(static_cast<int64_t>(kSeconds / seconds_each), 5, kMaxDefaultIterations);
+}
+
+/// Raises run.iterations, if necessary, so that no learning rate schedule ends before `timed` iterations are measured.
+void lengthen_run(Settings& settings, int64_t timed) {
+  constexpr int64_t kMaxUntimed = 16;  // for warming up, and for default_iteration_count()
+  const int64_t needed = kMaxUntimed + (timed > 0 ? timed : kMaxDefaultIterations);
+  if (config_of(settings).run.iterations.value < needed) settings.set(fmt::format("run.iterations={}", needed));
 }
 
 /// Warms up and then times `iterations` training iterations on random data; 0 runs for about three seconds.
@@ -264,6 +273,7 @@ void run_iterations(const IterationOptions& run, RowOptions options) {
   overrides.push_back("run.threads=" + std::to_string(run.threads));
   Settings settings = app::settings_of_source(source, overrides);
   if (needs_auto_config(settings)) settings = auto_config(settings, app::data_shape(settings));
+  lengthen_run(settings, run.iterations);
   const IterationTiming measured = measure_training(settings, run.iterations);
   // Measure the roofline afterward on a new device, so that its buffers do not count toward the run's memory.
   const Roofline roofline = measure_roofline(*open_device(run.device, run.threads));
