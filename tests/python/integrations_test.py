@@ -111,7 +111,8 @@ class Documentation(Case):
         optuna = scope["optuna"]
         study = optuna.create_study(pruner=optuna.pruners.ThresholdPruner(upper=-1.0))
         study.optimize(scope["objective"], n_trials=1)
-        self.assertEqual((study.trials[0].state.name, agon.load("runs/run-11").summary["iterations"]), ("PRUNED", 2))
+        last = agon.load(f"runs/run-{len(list(pathlib.Path('runs').glob('run-*')))}")
+        self.assertEqual((study.trials[0].state.name, last.summary["iterations"]), ("PRUNED", 2))
 
     @needs("nbclient", "ipykernel", "matplotlib")
     def test_tutorial_notebook(self):
