@@ -191,7 +191,7 @@ set_source_files_properties(kernels/runtime/open_plugin.cpp PROPERTIES SKIP_UNIT
                             COMPILE_DEFINITIONS AGON_PLUGIN_ABI="${AGON_PLUGIN_ABI}")
 if(AGON_FUZZ)  # the fuzzers need only the parsers
   target_sources(agon_io PRIVATE kernels/runtime/log.cpp kernels/runtime/open_plugin.cpp)
-  list(REMOVE_ITEM AGON_DATASET_SOURCES datasets/data_loader.cpp)  # it needs the tape
+  list(REMOVE_ITEM AGON_DATASET_SOURCES datasets/data_loader.cpp datasets/partition/shards.cpp)  # they need networks
 else()
   agon_component(agon_runtime ENGINE SOURCES ${AGON_RUNTIME_SOURCES})
   agon_component(agon_nn ENGINE SOURCES ${AGON_NN_SOURCES})
