@@ -82,6 +82,7 @@ void run(FrameSource source) {
   }
   for (Client& client : clients) client.sync_control(0, 0);
   for (int64_t iteration = 0; source.remaining_bytes() > 0;) {
+    coordinator.review_request();  // This may start a query, which the honest ranks must answer before time passes.
     for (const int rank : {0, 1}) {
       for (auto& sent = clients[rank].sent; !sent.empty(); sent.pop_front())
         coordinator.on_frame(peers[rank], sent.front());
@@ -92,7 +93,6 @@ void run(FrameSource source) {
         client.reconfigure();
       }
     if (clients[0].reconfigurations() != clients[1].reconfigurations()) std::abort();
-    coordinator.review_request();
     const int hostile = 2 + source.pick(2), generation = clients[0].reconfigurations();
     const auto send_honestly = [&](const ClientFrame& frame) {
       for (const int rank : {0, 1}) coordinator.on_frame(peers[rank], frame);

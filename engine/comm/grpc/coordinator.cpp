@@ -108,10 +108,11 @@ void Coordinator::tick() {
   const bool have_left = dismissed_all_ ? peers_.empty() : all_disconnected();
   if (exit_code_ && (have_left || now_ - aborted_at_ > (launched_ ? Seconds(1) : kGracePeriod))) stop();
   if (stopping_) return;
+  // This comes first, because removing a peer may start a query that nobody has had time to answer.
+  if (!members_.empty() && !all_ready_ && !done_) check_stalls(elapsed);
   for (const PeerPtr& peer : std::vector(peers_))  // a copy, because peers may be removed
     if (peer->connected) check_peer(peer);
   if (!launched_) check_unrequested_data();
-  if (!members_.empty() && !all_ready_ && !done_) check_stalls(elapsed);
   if (!members_.empty() && !waiting_.empty()) advance();  // a backoff may have ended
   if (now_ - last_flush_ > kAuditInterval) flush_audit();
   std::erase_if(request_limits_, [&](const auto& site) { return site.second.is_full(now_); });
