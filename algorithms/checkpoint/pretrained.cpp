@@ -174,10 +174,23 @@ StateDict read_replica(const SafetensorsFile& checkpoint, const Network& network
        checkpoint.path(), name);
 }
 
-/// Builds the discriminator that the config.toml of `run` describes. `spec` describes that run's generator.
-std::shared_ptr<const Network> discriminator_of_run(const Folder& run, const GeneratorSpec& spec) {
+/// Returns the outputs that the classifiers among `terms`, a value of gan.terms, read. Skips terms that this program
+/// does not have.
+ClassifierOutputs classifiers_among(const nlohmann::json& terms) {
+  ClassifierOutputs classifiers;
+  for (const TermSpec& term : detail::parse_terms(terms, "gan.terms")) {
+    const auto kind = detail::term_kinds().find(term.type);
+    const bool is_classifier = kind != detail::term_kinds().end() && kind->second.role == TermKind::Role::kClassifier;
+    if (is_classifier && term.texts.contains("output"))
+      classifiers[term.texts.at("output")] = kind->second.logits_per_class;
+  }
+  return classifiers;
+}
+
+/// Builds the discriminator that a run's `config` describes. `spec` describes that run's generator.
+std::shared_ptr<const Network> discriminator_of_run(const nlohmann::json& config, const GeneratorSpec& spec) {
   const std::string name = "discriminator";
-  const nlohmann::json keys = parse_toml(run.read("config.toml"), run / "config.toml").at(name);
+  const nlohmann::json& keys = config.at(name);
   const nlohmann::json layers = keys.at("layers").empty()
                                     ? parse_json(architecture(keys.at("net").get<std::string>()).discriminator)
                                     : keys.at("layers");
@@ -193,9 +206,15 @@ StateDict read_checkpoint_weights(const SafetensorsFile& checkpoint, const Netwo
   const Folder run(fs::absolute(checkpoint.path()).parent_path().parent_path());
   GeneratorSpec spec;
   std::shared_ptr<const Network> saved;
+  ClassifierOutputs classifiers;
   if (run.has("config.toml") && run.has("generator.safetensors")) {
     spec = Generator::open(open_device("cpu", 1), run / "generator.safetensors", /*with_teacher=*/false).spec();
-    saved = target.name() == "discriminator" ? discriminator_of_run(run, spec) : spec.network;
+    saved = spec.network;
+    if (target.name() == "discriminator") {
+      const nlohmann::json config = parse_toml(run.read("config.toml"), run / "config.toml");
+      saved = discriminator_of_run(config, spec);
+      classifiers = classifiers_among(config.at("gan").at("terms"));
+    }
   }
   const Network& network = saved ? *saved : target;
   // A checkpoint stores flat arrays, so only its fingerprint can confirm that they are those of `network`.
@@ -211,6 +230,7 @@ StateDict read_checkpoint_weights(const SafetensorsFile& checkpoint, const Netwo
   dict.class_names = spec.class_names;
   dict.network = saved;
   dict.spec = spec;
+  dict.classifiers = classifiers;
   return dict;
 } catch (const nlohmann::json::exception& error) {
   fail(ErrorCode::kData, "{} or its run's config.toml is damaged ({})", checkpoint.path(), error.what());
@@ -296,10 +316,11 @@ const std::map<std::string, LoadedWeights>& PretrainedWeights::load() {
     if (!context_.world().is_server() || context_.config().model(name).init_from.empty() || loaded_.contains(name))
       continue;
     const Network& network = network_named(context_, name);
-    loaded_.emplace(name, context_.gan().is_program
-                              ? read_all_weights(context_.settings(), network)
-                              : load_state_dict(read_weights(context_.settings(), network, data_warnings_), network,
-                                                context_.gan().generator));
+    loaded_.emplace(name,
+                    context_.gan().is_program
+                        ? read_all_weights(context_.settings(), network)
+                        : load_state_dict(read_weights(context_.settings(), network, data_warnings_), network,
+                                          context_.gan().generator, classifiers_among(context_.config().gan.terms)));
   }
   return loaded_;
 }

@@ -159,25 +159,24 @@ std::vector<InputColumn> columns_of(const Network& network, size_t value, const 
   return columns;
 }
 
-/// Marks `module`, the last layer before an output of a discriminator, as an auxiliary classifier if it has one or two
-/// rows for each of the `classes`.
-void mark_classifier(TorchModule& module, int64_t classes) {
+/// Sets the rows for classes in `module`, the last layer before the discriminator's output `name`. A classifier has
+/// only such rows. Another output has them if it has one row for real/fake, followed by one for each of the `classes`.
+void find_class_rows(TorchModule& module, const std::string& name, int64_t classes,
+                     const ClassifierOutputs& classifiers) {
   const int64_t rows = module.main()->shape.front();
-  const bool is_linear = !module.columns.empty();
-  if (!is_linear || classes < 2 || (rows != classes && rows != 2 * classes)) return;
-  module.first_class_row = 0;
-  module.logits_per_class = rows / classes;
+  const auto classifier = classifiers.find(name);
+  if (classifier != classifiers.end() && rows == classifier->second * classes) {
+    module.first_class_row = 0;
+    module.logits_per_class = classifier->second;
+  } else if (rows == 1 + classes) {
+    module.first_class_row = 1;
+  }
 }
 
 /// Fills in all fields of the `modules` but their paths and tensors, from the layers of `network` that they belong to.
-void describe_modules(std::vector<TorchModule>& modules, const Network& network, const GeneratorSpec& spec) {
+void describe_modules(std::vector<TorchModule>& modules, const Network& network, const GeneratorSpec& spec,
+                      const ClassifierOutputs& classifiers) {
   TorchModule* last = nullptr;
-  // An output layer of the discriminator has one row for real/fake and then one for each class, or it is a classifier.
-  const auto mark_head = [&](TorchModule* module) {
-    if (network.name() != "discriminator" || !module || !module->is_matrix) return;
-    if (module->main()->shape.front() == 1 + spec.classes) module->first_class_row = 1;
-    mark_classifier(*module, spec.classes);
-  };
   for (const Network::Node& node : network.nodes()) {
     for (const Parameter& parameter : node.parameters) {
       TorchModule* const module = parameter.frozen ? nullptr : module_of(modules, node, parameter);
@@ -191,9 +190,10 @@ void describe_modules(std::vector<TorchModule>& modules, const Network& network,
           row_size(*module->main()) == node.in.channels)
         module->columns = columns_of(network, node.inputs[0], spec, modules);
     }
-    if (std::ranges::count(network.outputs(), node.output) > 0) mark_head(last);
+    const bool is_output = std::ranges::count(network.outputs(), node.output) > 0;
+    if (is_output && network.name() == "discriminator" && last && last->is_matrix)
+      find_class_rows(*last, network.values()[node.output].name, spec.classes, classifiers);
   }
-  mark_head(last);
 }
 
 /// Groups `arrays`, the result of to_torch(), into modules in the order of the layers.
@@ -592,12 +592,13 @@ StateDict read_state_dict(const SafetensorsFile& file, const std::string& networ
   return dict;
 }
 
-LoadedWeights load_state_dict(const StateDict& source, const Network& network, const GeneratorSpec& spec) {
+LoadedWeights load_state_dict(const StateDict& source, const Network& network, const GeneratorSpec& spec,
+                              const ClassifierOutputs& classifiers) {
   const std::vector<TorchArray> arrays = index_arrays(network);
   std::vector<TorchModule> targets = modules_in_order(arrays);
   std::vector<TorchModule> sources = modules_of(source.tensors);
-  describe_modules(targets, network, spec);
-  if (source.network) describe_modules(sources, *source.network, source.spec);
+  describe_modules(targets, network, spec, classifiers);
+  if (source.network) describe_modules(sources, *source.network, source.spec, source.classifiers);
   ModulePairs pairs = pair_modules(targets, sources, /*by_order=*/true);
   if (!keeps_order(pairs)) pairs = pair_modules(targets, sources, /*by_order=*/false);
   if (std::ranges::none_of(pairs, [](const auto& pair) { return pair.first->is_matrix; }))

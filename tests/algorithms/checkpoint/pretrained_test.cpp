@@ -219,6 +219,26 @@ TEST(InitFrom, MatchesTheClassesOfAnAuxiliaryClassifierByName) {
   }
 }
 
+TEST(InitFrom, KeepsTheRowsOfAnOutputThatIsNoClassifier) {
+  // The output "features" happens to have one row for each class.
+  const std::string toml =
+      R"(generator.layers = ["linear 4", {layer = "reshape", height = 2, width = 2, channels = 1}]
+         discriminator.layers = ["flatten", {layer = "linear", out_features = 3, name = "features", output = true},
+                                 "linear heads"]
+         gan = {latent_dim = 3, terms = [{term = "l1", output = "features"}]}
+         world.workers = 1
+         run = {iterations = 2, evaluate_every = 0})";
+  const ScratchFolder folder;
+  Trainer before(settings_of(toml, {}), images({"cat", "dog", "eel"}, 2));
+  before.add_observer(std::make_shared<RunFolder>(folder / "run", false));
+  before.set_checkpoint_folder(folder / "run/checkpoints");
+  before.fit();
+  Trainer after(settings_of(toml, init_from(folder / "run", {"run.seed=9"})), images({"eel", "cat", "dog"}, 2));
+  PretrainedWeights(after.context()).apply();
+  EXPECT_EQ(tensors_of(after, "discriminators").at("features.weight"),
+            tensors_of(before, "discriminators").at("features.weight"));
+}
+
 /// Returns images with these classes, and binary `attributes` that are 1 for a quarter of them.
 DataSource with_attributes(const Names& classes, const Names& attributes) {
   DatasetContents contents = images(classes, 2).train.contents();
