@@ -161,6 +161,20 @@ TEST_F(SweepCli, SeveralPresetsAreAnAxis) {
   EXPECT_EQ(points[1]["bytes"]["mean"], 0);
 }
 
+TEST_F(SweepCli, ThresholdFollowsTheFirstListedPoint) {
+  put("fewer.toml", R"(
+    base = "md-gan-ring-mlp"
+    set  = {run.iterations = 2, run.threads = 1, run.evaluate_every = 0}
+    grid = {world.workers = [4, 2]}
+    plot = {x = "world.workers", score = "bytes", fails_below = 0.75}
+  )");
+  const Outcome outcome = run("agon sweep fewer.toml --quiet");
+  EXPECT_NE(outcome.out.find("falls below 75% of its first value at world.workers = 2"), std::string::npos)
+      << outcome.out << outcome.err;
+  // Four workers exchange 12,288 bytes.
+  EXPECT_NE(contents(folder_ / "runs/fewer/sweep.html").find("failure threshold: 9,216 at 2"), std::string::npos);
+}
+
 TEST_F(SweepCli, WarnsOnceOfWhatRunsShare) {
   put_small();
   put("recipe.toml", "base = \"small.toml\"\nseeds = [1, 2]\nset = {run.recipe = \"small\"}");

@@ -305,6 +305,16 @@ struct PointRuns {
 
 std::string x_value_text(const Sweep& sweep, const SweepPoint& point) { return format_setting(*x_of(point, sweep.x)); }
 
+/// Returns the points of a `line` of the plot that have the score or failed runs, in the order of the sweep file. The
+/// first is the baseline of plot.fails_below.
+std::vector<const SweepPoint*> points_on_line(const Sweep& sweep, const std::vector<SweepPoint>& points,
+                                              const std::string& line) {
+  std::vector<const SweepPoint*> curve;
+  for (const SweepPoint& point : points)
+    if (line_of(point, sweep.x) == line && (point.find(sweep.score) || point.failed > 0)) curve.push_back(&point);
+  return curve;
+}
+
 /// Says where the score along a `curve` first falls below plot.fails_below times that of the curve's first point.
 std::string threshold_message(const Sweep& sweep, const std::vector<const SweepPoint*>& curve) {
   if (curve.empty()) return "no " + sweep.score;
@@ -423,15 +433,11 @@ std::vector<std::string> failure_points(const Sweep& sweep, const std::vector<Sw
   if (sweep.x.empty() || sweep.fails_below == 0) return messages;
   for (const std::string& line : lines_of(sweep, points)) {
     const std::string prefix = line.empty() ? "" : line + ": ";
-    std::vector<const SweepPoint*> curve;  // the points of this line that have the score, or failed runs
-    for (const SweepPoint& point : points) {
-      if (line_of(point, sweep.x) != line) continue;
-      const bool has_score = point.find(sweep.score) != nullptr;
-      if (has_score || point.failed > 0) curve.push_back(&point);
-      if (has_score && point.failed > 0)
-        messages.push_back(fmt::format("{}{} of {} runs failed at {} = {}", prefix, point.failed,
-                                       point.runs + point.failed, sweep.x, x_value_text(sweep, point)));
-    }
+    const std::vector<const SweepPoint*> curve = points_on_line(sweep, points, line);
+    for (const SweepPoint* point : curve)
+      if (point->find(sweep.score) && point->failed > 0)
+        messages.push_back(fmt::format("{}{} of {} runs failed at {} = {}", prefix, point->failed,
+                                       point->runs + point->failed, sweep.x, x_value_text(sweep, *point)));
     messages.push_back(prefix + threshold_message(sweep, curve));
   }
   return messages;
@@ -612,14 +618,17 @@ std::vector<Series> sweep_curves(const Sweep& sweep, const std::vector<SweepPoin
   return series;
 }
 
-/// Returns `curves`, and for each one a dashed horizontal line at `fraction` of its first value.
-std::vector<Series> with_threshold_lines(const std::vector<Series>& curves, double fraction) {
+/// Returns `curves`, and for each one a dashed horizontal line at plot.fails_below times its baseline's score.
+std::vector<Series> with_threshold_lines(const Sweep& sweep, const std::vector<SweepPoint>& points,
+                                         const std::vector<Series>& curves) {
   std::vector<Series> series = curves;
   for (const Series& curve : curves) {
     if (curve.points.empty()) continue;
-    const auto [first_x, first_y] = curve.points.front();
+    const SweepPoint::Value* baseline = points_on_line(sweep, points, curve.name).front()->find(sweep.score);
+    if (!baseline) continue;
+    const double first_x = curve.points.front().first;
     const double last_x = curve.points.back().first;
-    const double limit = fraction * first_y;
+    const double limit = sweep.fails_below * baseline->mean;
     series.push_back({.name = "failure threshold",
                       .points = {{first_x, limit}, {last_x, limit}},
                       .color = curve.color,
@@ -645,7 +654,7 @@ Html sweep_chart(const Sweep& sweep, const std::vector<SweepPoint>& points, cons
   options.y_bytes = name.ends_with("bytes");
   const std::vector<Series> curves = sweep_curves(sweep, points, name);
   const bool shows_thresholds = name == sweep.score && sweep.fails_below > 0;
-  return line_chart(shows_thresholds ? with_threshold_lines(curves, sweep.fails_below) : curves, options);
+  return line_chart(shows_thresholds ? with_threshold_lines(sweep, points, curves) : curves, options);
 }
 
 /// Returns an HTML page with a chart for each score and cost, the notes on significance, and the table of results.
