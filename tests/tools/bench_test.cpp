@@ -1,4 +1,5 @@
 // End-to-end tests of agon-bench, tools/device-check and its result table.
+#include <fstream>
 #include <regex>
 #include <set>
 
@@ -131,6 +132,23 @@ TEST_F(BenchTest, IterationOutlastsTheScheduleOfAShortRun) {
   const json result =
       iteration("md-gan-ring-mlp --iterations 3 --set run.iterations=1 --set generator.schedule=linear");
   EXPECT_EQ(result["iterations"], 3);
+}
+
+TEST_F(BenchTest, IterationTimesFeatureDiscriminatorsThatStartLate) {
+  std::ofstream(folder_ / "late.toml") << R"(
+    data.path = "ring"
+    generator.layers = ["linear 8", "relu", "linear 2"]
+    discriminator.layers = [{layer = "linear", out_features = 64, frozen = true},
+                            {layer = "linear", out_features = 1, output = true},
+                            {layer = "linear", out_features = 1, input = "input"}]
+    gan.conditional = "no"
+  )";
+  const auto flops = [&](const std::string& start) {
+    return iteration("late.toml --iterations 3 --set discriminator.backbone_start=" + start)["roofline"]["flops"];
+  };
+  const double from_the_start = flops("0");
+  EXPECT_EQ(flops("0.5"), from_the_start);
+  EXPECT_LT(flops("1"), from_the_start);
 }
 
 TEST_F(BenchTest, IterationReportsRooflineAndPlannedMemory) {

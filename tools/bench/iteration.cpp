@@ -16,6 +16,7 @@
 #include "algorithms/train/trainer.h"
 #include "engine/text.h"
 #include "kernels/available_cores.h"
+#include "kernels/runtime/log.h"
 #include "tools/app/sources.h"
 #include "tools/bench/bench.h"
 
@@ -172,6 +173,15 @@ void lengthen_run(Settings& settings, int64_t timed) {
   if (config_of(settings).run.iterations.value < needed) settings.set(fmt::format("run.iterations={}", needed));
 }
 
+/// Lets the feature discriminators train from the first iteration, unless they never do, so that all timed iterations
+/// do the same work.
+void start_feature_discriminators(Settings& settings) {
+  const double start = config_of(settings).discriminator.backbone_start;
+  if (start == 0 || start == 1) return;
+  log_info("timing the iterations after discriminator.backbone_start; set it to 1 to time those before");
+  settings.set("discriminator.backbone_start=0");
+}
+
 /// Warms up and then times `iterations` training iterations on random data; 0 runs for about three seconds.
 IterationTiming measure_training(Settings settings, int iterations) {
   const int64_t resident = memory_of_process("VmRSS");
@@ -274,6 +284,7 @@ void run_iterations(const IterationOptions& run, RowOptions options) {
   Settings settings = app::settings_of_source(source, overrides);
   if (needs_auto_config(settings)) settings = auto_config(settings, app::data_shape(settings));
   lengthen_run(settings, run.iterations);
+  start_feature_discriminators(settings);
   const IterationTiming measured = measure_training(settings, run.iterations);
   // Measure the roofline afterward on a new device, so that its buffers do not count toward the run's memory.
   const Roofline roofline = measure_roofline(*open_device(run.device, run.threads));

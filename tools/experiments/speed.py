@@ -3,7 +3,8 @@
 A short search first finds PyTorch's fastest configuration: 1 or 2 threads, channels last, looped or grouped discriminators, eager or
 compiled, fp32 or bf16 autocast. That configuration and agon then run in interleaved pairs, so that drift of the machine affects both.
 The reported ratio is the median over the pairs. agon in fp32 is compared with PyTorch's fastest fp32 configuration, and agon in bf16
-with PyTorch's fastest overall. Neither evaluates.
+with PyTorch's fastest overall. Neither evaluates. With a pretrained backbone, only agon's time includes filling the feature cache,
+so short measurements understate the ratio; raise --scale.
 
     tools/reproduce speed                     the paper's MLP and CNNs; prints a Markdown table
     tools/reproduce speed runs/mnist          the networks, workers and batches of a finished MD-GAN run
