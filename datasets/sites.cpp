@@ -116,6 +116,7 @@ std::vector<uint64_t> group_keys_across(const std::vector<Dataset>& parts) {
 }
 
 /// Concatenates the annotations of the `count` samples of `parts`, with the mask values and the attributes of `info`.
+/// Leaves out soft labels, which training does not read.
 Annotations concatenate_annotations(const std::vector<Dataset>& parts, int64_t count, const AnnotationInfo& info) {
   Annotations merged{.mask_values = info.mask_values, .attribute_names = info.attribute_names()};
   const int64_t area = parts.front().height() * parts.front().width();
