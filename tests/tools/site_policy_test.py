@@ -22,7 +22,8 @@ if not (BUILD / "lib/libagon_grpc.so").exists():
     print("skipped: this build has no gRPC plugin")
     sys.exit(77)
 PACED = Path(__file__).resolve().parents[1] / "support/paced"
-ENDLESS = "--iterations 10000000"  # a server with this flag is paced
+# A server with this flag is paced, so that its run outlasts LIMIT. A longer run would only slow down `join --check`.
+ENDLESS = "--iterations 100000"
 LIMIT = 300  # seconds for anything to happen, also under the sanitizers on a busy machine
 
 SMALL = """
