@@ -335,6 +335,15 @@ def test_ranking(folder):
     assert "utility" not in images and images["weights_hash"] != final["weights_hash"], images  # Without the masks' channel.
 
 
+def test_photographs_differ(folder):
+    """The conversion benchmark's files are no near duplicates, whose search would dominate the time."""
+    from experiments import convert
+    photographs = convert.write_photographs(pathlib.Path(folder, "photographs"), height=218, width=178, count=200)
+    command = [os.path.join(folder, "agon"), "data", "convert", photographs, f"{photographs}.safetensors", "--size", "64"]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=True)
+    assert "near duplicates" not in done.stderr, done.stderr
+
+
 def main():
     if sys.argv[1] == "--reproduce":
         folder = sys.argv[2]
@@ -362,6 +371,7 @@ def main():
         test_runs(folder)
         if interpreter.with_modules("torch", "PIL") == os.path.abspath(sys.executable):
             os.symlink(os.path.abspath(os.path.join(sys.argv[1], "bin", "agon")), os.path.join(folder, "agon"))
+            test_photographs_differ(folder)
             test_suite(folder)
             test_ranking(folder)
         else:

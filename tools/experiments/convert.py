@@ -2,8 +2,8 @@
 
 The script crops and resizes each image with ImageOps.fit and the bicubic filter, and writes it into a memory-mapped .npy file. Its
 second version calls Image.draft() first, which lets libjpeg decode at a reduced size, as agon does. agon also chooses the held-out
-images, computes checksums and syncs its files. All three run in turn, from start to exit, with the files in the page cache. A ratio is
-the median over the rounds.
+images, searches for their near duplicates, computes checksums and syncs its files. All three run in turn, from start to exit, with the
+files in the page cache. A ratio is the median over the rounds.
 
     tools/reproduce convert                   synthetic photographs of three sizes; prints a Markdown table
     tools/reproduce convert photos/           the files *.jpg in and below a folder
@@ -41,20 +41,23 @@ with multiprocessing.get_context("fork").Pool(len(os.sched_getaffinity(0))) as p
 
 
 def write_photographs(folder, height, width, count):
-    """Writes noise with detail at all scales, which takes as many bytes as a photograph. Most files are hard links."""
+    """Writes noise with detail at all scales, which takes as many bytes as a photograph.
+
+    Each file has its own noise, because copies would measure the search for near duplicates and not the conversion.
+    """
     import numpy as np
     from PIL import Image
+    random = np.random.default_rng(0)
+
+    def noise(step):
+        """Returns values around zero, of shape [height, width, 3], that vary over distances of `step` pixels."""
+        coarse = random.integers(0, 256, (height // step + 2, width // step + 2, 3), np.uint8)
+        return np.asarray(Image.fromarray(coarse).resize((width, height), Image.BICUBIC), np.float32) - 128
+
     folder.mkdir()
-    random, distinct = np.random.default_rng(0), 40
-    pixels = 128 + sum((np.asarray(Image.fromarray(random.integers(0, 256, (height // step + 2, width // step + 2, 3), np.uint8))
-                                   .resize((width + distinct, height), Image.BICUBIC), np.float32) - 128) * weight
-                       for step, weight in ((64, 0.7), (16, 0.3), (4, 0.2), (1, 0.1)))
-    pixels = pixels.clip(0, 255).astype(np.uint8)
     for i in range(count):
-        if i < distinct:
-            Image.fromarray(np.roll(pixels[:, i:i + width], i * height // distinct, 0)).save(folder / f"{i}.jpg", quality=85)
-        else:
-            os.link(folder / f"{i % distinct}.jpg", folder / f"{i}.jpg")
+        pixels = 128 + 0.7 * noise(64) + 0.3 * noise(16) + 0.2 * noise(4) + 0.1 * noise(1)
+        Image.fromarray(pixels.clip(0, 255).astype(np.uint8)).save(folder / f"{i}.jpg", quality=85)
     return folder
 
 
