@@ -18,16 +18,4 @@ enum class Part { kAuto, kImport, kPretrained, kReports, kSites, kAudit };
        what, kOptions.at(static_cast<size_t>(part)));
 }
 
-/// Names the last commit that had differential privacy, and that read the files from before 0.1.0.
-inline constexpr const char* kLastCommitWithPrivacy = "92b7118e340a";
-
-/// Throws Error(kUsage), which says that `what`, such as "the key privacy.epsilon", belongs to the removed support for
-/// differential privacy.
-[[noreturn]] inline void fail_without_privacy(std::string_view what) {
-  fail(ErrorCode::kUsage,
-       "{} is a part of differential privacy, which has been removed from agon. This build gives no formal guarantee "
-       "of privacy; the last commit that had it is {}",
-       what, kLastCommitWithPrivacy);
-}
-
 }  // namespace agon

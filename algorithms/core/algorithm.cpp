@@ -7,7 +7,6 @@
 #include "engine/comm/communicator.h"
 #include "engine/distributed/replicas.h"
 #include "engine/distributed/training_loop.h"
-#include "engine/parts.h"
 #include "engine/text.h"
 
 namespace agon {
@@ -146,7 +145,6 @@ const AlgorithmKind& algorithm_kind(const std::string& name) {
   if (main_kind)
     fail(ErrorCode::kUsage, "expected the algorithm \"{}\", the only one of this program, got \"{}\"", main_kind->name,
          shown);
-  if (name == "dp-merf") fail_without_privacy("the algorithm dp-merf");
   std::vector<std::string> names;
   for (const auto& [known, kind] : registry()) names.push_back(known);
   fail(ErrorCode::kUsage,

@@ -7,7 +7,6 @@
 #include "algorithms/core/registry.h"
 #include "algorithms/metrics/evaluation.h"
 #include "engine/config/toml.h"
-#include "engine/parts.h"
 #include "engine/text.h"
 #include "kernels/runtime/log.h"
 
@@ -27,17 +26,7 @@ std::vector<std::string> keys_of_all_algorithms() {
   return keys;
 }
 
-/// Returns whether `config` asks for differential privacy, which agon no longer has. Earlier builds wrote a few
-/// privacy.* keys into every run; with an epsilon of 0, these do not count.
-bool asks_for_privacy(const json& config) {
-  if (config.value("/algorithm/name"_json_pointer, json()) == "dp-merf") return true;
-  json privacy = config.value("privacy", json::object());
-  if (!privacy.is_object() || privacy.value("epsilon", json(0)) != 0) return true;
-  for (const char* key : {"epsilon", "delta", "unit", "attribute_ranges"}) privacy.erase(key);
-  return !privacy.empty();
-}
-
-/// Erases the keys of development builds that no longer exist, if their values are those that now always apply.
+/// Erases the keys that stored runs have but this build lacks, if their values are those that now always apply.
 void erase_removed_keys(json& config) {
   const auto erase = [&](const char* section, const char* name, const json& value) {
     const auto keys = config.find(section);
@@ -47,6 +36,10 @@ void erase_removed_keys(json& config) {
   erase("algorithm", "oversampling", 0.5);
   erase("data", "accept_layout", false);
   erase("data", "exclude", "");
+  erase("privacy", "attribute_ranges", "");
+  erase("privacy", "delta", 1e-5);
+  erase("privacy", "epsilon", 0);
+  erase("privacy", "unit", "");
   erase("sim", "deadline", 0);
   erase("world", "server", "auto");
 }
@@ -93,9 +86,7 @@ std::string upgrade_config(const std::string& text, const std::string& origin, C
   FileFormat format;
   const json stored = parse_toml(text, origin, nullptr, &format);
   if (use == ConfigUse::kStart && format.kind != FileKind::kConfig) return text;
-  if (asks_for_privacy(stored)) fail_without_privacy("the run of " + origin);
   json table = stored;
-  table.erase("privacy");
   // Only builds without path patterns wrote data.accept_layout, so their runs get empty patterns.
   if (table.contains("/data/accept_layout"_json_pointer))
     for (const char* key : {"images", "conditions"}) table["data"].emplace(key, "");

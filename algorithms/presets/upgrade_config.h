@@ -16,8 +16,8 @@ enum class ConfigUse {
 };
 
 /// Returns the TOML `text` without the keys that this build does not know, if a run wrote it. Such a key causes a
-/// warning with ConfigUse::kInspect, and otherwise an Error(kUsage) that names `origin`. Always throws Error(kUsage)
-/// for a run with differential privacy, and RefusedFile for a file of a newer format.
+/// warning with ConfigUse::kInspect, and otherwise an Error(kUsage) that names `origin`. Throws RefusedFile
+/// for a file of a newer format.
 std::string upgrade_config(const std::string& text, const std::string& origin, ConfigUse use);
 
 /// Works like resolve_settings() for a preset or a result of upgrade_config(), which needs no further upgrade.

@@ -10,7 +10,6 @@
 #include <set>
 
 #include "engine/config/toml.h"
-#include "engine/parts.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 #include "kernels/runtime/log.h"
@@ -220,7 +219,6 @@ struct Settings::Impl {
 
   /// Throws Error(kUsage) for an undeclared key. `where` is the place that sets it, or empty if the code uses it.
   [[noreturn]] void unknown(const std::string& key, const std::string& where) const {
-    if (key.starts_with("privacy.")) fail_without_privacy(fmt::format("the key {} in {}", shown(key), where));
     const std::string best = nearest_key(key.size() > 200 ? key.substr(0, 200) : key);
     if (where.empty())
       fail(ErrorCode::kUsage,

@@ -6,7 +6,6 @@
 #include <nlohmann/json.hpp>
 
 #include "engine/io/files.h"
-#include "engine/parts.h"
 #include "engine/text.h"
 
 namespace agon {
@@ -64,18 +63,14 @@ FileFormat read_format(const nlohmann::json& header, const std::string& path) {
     if (found == header.end()) return otherwise;
     return (found->is_string() ? found->get<std::string>() : json_text(*found)).substr(0, 60);
   };
-  const std::string kind = text("kind", text("format", ""));
+  const std::string kind = text("kind", "");
   const std::string version = text("format_version", "1");
   if (!kind.starts_with("agon ")) return {};
-  if (kind.starts_with("agon data summary") || kind.starts_with("agon privacy ledger")) fail_without_privacy(path);
 
   FileFormat format;
   if (header.contains("agon_version"))
     format.writer = fmt::format("agon {} ({})", text("agon_version", "unknown"), text("agon_commit", "unknown"));
   const auto known = std::ranges::find(kKnownFormats, kind, &KnownFormat::name);
-  if (known == std::end(kKnownFormats) && !header.contains("agon_version"))
-    throw RefusedFile(
-        fmt::format("{} is from before agon 0.1.0; the last commit that reads it is {}", path, kLastCommitWithPrivacy));
   if (known == std::end(kKnownFormats))
     fail(ErrorCode::kData,
          "{} is an \"{}\" from {}, which {} does not know; upgrade agon, or restore the file if it is corrupt", path,

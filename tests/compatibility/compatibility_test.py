@@ -172,35 +172,13 @@ class CompatibilityTest(unittest.TestCase):
                 self.assertRegex(agon(command, 3), rf"{file.name} is an agon .* version 99, from {re.escape(agon('--version').strip())}.*upgrade agon")
                 self.assertEqual(snapshot(), before)
 
-    def test_files_from_before_the_first_release_name_a_commit(self):
-        self.enter("0.1.0")
-        edit("data.safetensors", "agon_version", "unused")
-        edit("data.safetensors", '"kind":"agon dataset"', '"format":"agon dataset 1"')
-        self.assertRegex(agon("data info data.safetensors", 3), "before agon 0.1.0; the last commit that reads it is [0-9a-f]{12}")
-
-    def test_no_request_for_privacy_trains(self):
-        self.enter("0.1.0")
-        Path("private.toml").write_text("privacy.epsilon = 1")
-        Path("sweep.toml").write_text('base = "md-gan-ring-mlp"\nset = {privacy.epsilon = 1}')
-        shutil.copy("data.safetensors", "summary.safetensors")
-        edit("summary.safetensors", "agon dataset", "agon data summary")
-        with open("run/config.toml", "a") as config:  # Development builds wrote this into every run, and it asks for nothing.
-            config.write('\n[privacy]\nepsilon = 0.0\ndelta = 1e-05\nunit = ""\nattribute_ranges = ""\n')
-        agon("train run --out without-privacy --iterations 1")
-        shutil.copytree("run", "private")
-        edit("private/config.toml", r"(?s)(\[privacy\].*?\nepsilon = )0.0", r"\g<1>1.0")
-        for name, old, new in ("misspelled", r"\[privacy\]", "[privacy]\nepsilom = 1.0"), ("merf", r'name = "[a-z-]+"', 'name = "dp-merf"'):
-            shutil.copytree("run", name)
-            edit(f"{name}/config.toml", old, new)
+    def test_a_stored_run_with_a_removed_feature_does_not_train_without_it(self):
+        self.enter("0.1.0-fd5b450d")
+        edit("run/config.toml", r"(?s)(\[privacy\].*?\nepsilon = )0.0", r"\g<1>1.0")
         before = snapshot()
-        for command in (f"summarize {DATA} --max-epsilon 1 --out s.safetensors", "train --summaries summary.safetensors",
-                        "train --data summary.safetensors", f"train {DATA} --set privacy.epsilon=1", f"plan {DATA} --set privacy.unit=image",
-                        f"train {DATA} --set algorithm.name=dp-merf", f"train private.toml {DATA}", "train --resume --out private",
-                        "train private --out again", "train private/config.toml --out again", "sweep sweep.toml",
-                        "train --resume --out run --set privacy.epsilon=1", "train misspelled --out again", "train merf --out again"):
-            with self.subTest(command):
-                self.assertRegex(agon(command, 2), "differential privacy, which has been removed.*the last commit that had it is [0-9a-f]{12}")
-                self.assertEqual(snapshot(), before)
+        for command in RESUME, "train run --out again", "train run/config.toml --out again":
+            self.assertIn("has privacy.epsilon = 1.0", agon(command, 2))
+        self.assertEqual(snapshot(), before)
 
     def test_a_damaged_kind_is_no_newer_version(self):
         self.enter("0.1.0")

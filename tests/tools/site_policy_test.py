@@ -113,13 +113,8 @@ class SitesTest(unittest.TestCase):
 class SitePolicyTest(SitesTest):
     def test_a_site_must_say_that_it_trusts_its_partners(self):
         self.assertRegex(self.join("").wait(2), "expected --trust-server, because the server and the other sites can learn")
-        self.assertIn("--max-epsilon", self.join("--max-epsilon 1 --trust-server").wait(2))
         self.assertIn("requires TLS", self.agon("join example.org:7000 --data a.safetensors --trust-server").wait(2))
         self.assertIn("the server and the other sites can learn", " ".join(self.agon("join --help").wait().split()))
-
-    def test_the_server_has_no_privacy_to_offer(self):
-        for settings in "small.toml", "auto":
-            self.assertIn("differential privacy, which has been removed", self.serve("--set privacy.epsilon=1", settings=settings).wait(2))
 
     def test_a_copied_run_id_does_not_carry_consent_to_other_settings(self):
         server = self.serve(ENDLESS)
@@ -189,7 +184,7 @@ class SitePolicyTest(SitesTest):
             join("max_memory_mb = 500", f"--trust-server {flags}").wait()
             self.assertEqual(events("a/audit.jsonl", "check")[-1]["limits"]["memory"], megabytes << 20)
         for policy, message in [('servers = ["x:1"]', "expected a server that"), ("require_tls = true", "requires TLS"),
-                                ("thread = 1", 'got "thread"'), ('ledger = "/ledger"\nmax_epsilon = 1', "differential privacy, which has been removed"),
+                                ("thread = 1", 'got "thread"'),
                                 ("threads = 'many'", "expected an integer"), ("[", "administrator")]:
             self.assertIn(message, join(policy, "--trust-server").wait(2))
 

@@ -6,7 +6,6 @@
 #include "engine/config/toml.h"
 #include "engine/io/files.h"
 #include "engine/io/untrusted_json.h"
-#include "engine/parts.h"
 #include "kernels/error.h"
 #include "kernels/runtime/cache_folder.h"
 
@@ -25,9 +24,7 @@ AdminPolicy AdminPolicy::load() try {
   const UntrustedJson file(parse_toml(read_text(kPath), kPath), kPath);
   constexpr int64_t kMaxMebibytes = int64_t{1} << 40;
   for (const auto& [key, value] : file.members()) {
-    if (key == "max_epsilon" || key == "ledger" || key == "unit" || key == "max_honest")
-      fail_without_privacy(fmt::format("{} in {}", key, kPath));
-    else if (key == "max_memory_mb")
+    if (key == "max_memory_mb")
       policy.max_memory = value.integer(1, kMaxMebibytes) << 20;
     else if (key == "max_disk_mb")
       policy.max_disk = value.integer(1, kMaxMebibytes) << 20;

@@ -87,7 +87,6 @@ std::string bad_subcommand_message(const CLI::App& command, const std::string& p
     const std::string subject = has_only_flags ? fmt::format("{} has no option {} and", path, arguments.front()) : path;
     return fmt::format("{} expects a command: {}", subject, format_list(subcommands, "or"));
   }
-  if (*subcommand == "summarize") fail_without_privacy("agon summarize");
   return fmt::format("{} has no command \"{}\"; did you mean \"{}\"? The commands are {}", path, *subcommand,
                      nearest(*subcommand, subcommands), format_list(subcommands));
 }
@@ -117,8 +116,6 @@ std::string parse_error_message(const CLI::App& program, const CLI::ParseError& 
   const CLI::App& command = chosen_command(program, path);
   const auto unparsed =
       dynamic_cast<const CLI::ExtrasError*>(&error) ? program.remaining(true) : std::vector<std::string>{};
-  if (std::ranges::any_of(unparsed, [](const std::string& word) { return word.starts_with("--summaries"); }))
-    fail_without_privacy("--summaries");
   const auto flag = std::ranges::find_if(unparsed, [](const std::string& word) { return word.starts_with('-'); });
   if (flag != unparsed.end()) return unknown_flag_message(command, path, *flag);
   const bool expects_subcommand = !command_names(command).empty();
