@@ -89,4 +89,3 @@ nav:
       - developer/testing.md
       - developer/ci.md
       - changelog.md
-      - advisories.md
