@@ -7,6 +7,7 @@
 #include <array>
 #include <cmath>
 #include <cstring>
+#include <map>
 #include <numbers>
 #include <numeric>
 #include <span>
@@ -15,6 +16,7 @@
 
 #include "datasets/duplicates/hash_index.h"
 #include "datasets/formats/parallel.h"
+#include "engine/io/checksum.h"
 
 namespace agon {
 namespace near_duplicates {
@@ -317,7 +319,11 @@ struct PoseHashes {
 class Search {
  public:
   /// Hashes all `images`. `queries` is the expected number of calls to find().
-  Search(const RawSplit& images, int64_t queries) : images_(images), index_(hash_all(), queries) {}
+  Search(const RawSplit& images, int64_t queries)
+      : images_(images), checksums_(images.count), index_(hash_all(), queries) {}
+
+  /// Returns the checksum of an image's thumbnail. Exact copies have the same one, and so the same near duplicates.
+  uint64_t checksum(int64_t image) const { return checksums_[image]; }
 
   void in_parallel(int64_t count, const std::function<void(int64_t)>& work) const {
     ParallelPass("searching for near duplicates in " + images_.name, count).run(count, work);
@@ -357,16 +363,20 @@ class Search {
   }
 
  private:
-  std::vector<uint64_t> hash_all() const {
+  /// Returns the perceptual hash of each image, and fills `checksums_`.
+  std::vector<uint64_t> hash_all() {
     constexpr int kMargin = (kSide - kPatch) / 2;
     std::vector<uint64_t> hashes(images_.count);
     in_parallel(images_.count, [&](int64_t i) {
-      hashes[i] = hash_of(cells_of(&thumbnail_of(images_, i)[kMargin * kSide + kMargin], kSide));
+      const Thumbnail thumbnail = thumbnail_of(images_, i);
+      hashes[i] = hash_of(cells_of(&thumbnail[kMargin * kSide + kMargin], kSide));
+      checksums_[i] = checksum64(thumbnail.data(), sizeof thumbnail);
     });
     return hashes;
   }
 
   const RawSplit& images_;
+  std::vector<uint64_t> checksums_;
   const HashIndex index_;
 };
 
@@ -427,10 +437,16 @@ std::vector<bool> keep_near_duplicates_together(const RawSplit& all, const std::
   // Search for near duplicates of the held-out images and merge their components, until no more are found.
   while (true) {
     std::vector<int64_t> queries;
+    // Exact copies in one component share a query, because each of them would find the same images.
+    std::map<std::pair<int64_t, uint64_t>, size_t> query_of_copies;
+    std::vector<std::pair<int64_t, size_t>> open;  // an image, and the index of its query
     for (int64_t i = 0; i < all.count; ++i) {
       parents[i] = root(i);
       held[i] = holds_out(keys[parents[i]]);
-      if (held[i] && !is_done[i]) queries.push_back(i);
+      if (!held[i] || is_done[i]) continue;
+      const auto [query, is_new] = query_of_copies.try_emplace({parents[i], search.checksum(i)}, queries.size());
+      if (is_new) queries.push_back(i);
+      open.emplace_back(i, query->second);
     }
     if (queries.empty()) return held;
     std::vector<std::vector<int64_t>> found(queries.size());
@@ -438,10 +454,10 @@ std::vector<bool> keep_near_duplicates_together(const RawSplit& all, const std::
       found[q] = search.find(thumbnail_of(all, queries[q]), /*is_lenient=*/true,
                              [&](int64_t i) { return parents[i] == parents[queries[q]]; });
     });
-    for (size_t q = 0; q < queries.size(); ++q) {
-      is_done[queries[q]] = found[q].empty();
+    for (const auto& [image, q] : open) {
+      is_done[image] = found[q].empty();
       for (const int64_t other : found[q]) {
-        const int64_t a = root(queries[q]), b = root(other);
+        const int64_t a = root(image), b = root(other);
         parents[a] = parents[b] = keys[a] < keys[b] ? a : b;
       }
     }

@@ -26,7 +26,7 @@ struct NearDuplicates {
 /// turned by right angles, slightly rotated, shifted or zoomed, noisy, or of another brightness. Different objects that
 /// only look alike do not count.
 ///
-/// Reads `train` once, and keeps 8 bytes per image. Examines nothing if the splits differ in shape, or if the images
+/// Reads `train` once, and keeps 16 bytes per image. Examines nothing if the splits differ in shape, or if the images
 /// are smaller than 16 x 16 pixels. The result does not depend on the number of threads.
 NearDuplicates find_near_duplicates(const RawSplit& train, const RawSplit& test);
 
