@@ -3,6 +3,7 @@
 #include <fmt/ranges.h>
 
 #include <algorithm>
+#include <array>
 #include <bit>
 #include <cctype>
 #include <cmath>
@@ -47,6 +48,15 @@ std::string owner_of(std::string_view key) {
     break;
   }
   return "";
+}
+
+/// Returns true if `tensor` records the progress of a training in PyTorch, and does not change what a network computes.
+bool is_training_state(const SafeTensor& tensor) {
+  if (tensor.name.ends_with("num_batches_tracked")) return true;  // BatchNorm's momentum is constant.
+  if (tensor.shape.empty() && tensor.name.find('.') == std::string::npos) return true;  // such as "loss" or "epoch"
+  return std::ranges::any_of(
+      std::array{".step", ".exp_avg", ".exp_avg_sq", ".max_exp_avg_sq", ".square_avg", ".momentum_buffer"},
+      [&](const char* of_optimizer) { return tensor.name.ends_with(of_optimizer); });
 }
 
 // ---- Matching -------------------------------------------------------------------------------------------------------
@@ -544,16 +554,55 @@ struct ModuleCopier {
   }
 };
 
+/// Adds to `done` the tensors of the network (`arrays`) and of the file (`source`) that need no copying.
+void add_needless(const std::vector<TorchArray>& arrays, const StateDict& source, const Network& network,
+                  std::set<const TorchArray*>& done) {
+  // Per-worker running statistics are always computed anew, and integers are no weights.
+  for (const std::vector<TorchArray>* side : {&arrays, &source.tensors})
+    for (const TorchArray& array : *side)
+      if (array.values.empty() || array.name.ends_with("running_count") ||
+          (array.name.find("running_") != std::string::npos && array.shape.size() == 2))
+        done.insert(&array);
+  if (source.network) return;
+  // A foreign file may also hold the frozen layers, which get their weights in another way.
+  for (const TorchArray& frozen : frozen_to_torch(network))
+    for (const TorchArray& array : source.tensors)
+      if (array.shape == frozen.shape && done.insert(&array).second) break;
+}
+
+/// Returns true if at least half of the values of `arrays` are in tensors that are `done`.
+bool is_mostly_done(const std::vector<TorchArray>& arrays, const std::set<const TorchArray*>& done) {
+  int64_t balance = 0;
+  for (const TorchArray& array : arrays) balance += (done.contains(&array) ? 1 : -1) * std::ssize(array.values);
+  return balance >= 0;
+}
+
+/// Throws Error(kData) unless the tensors that are `done` show that `source` is for the network `name` with `arrays`.
+///
+/// The layers of a foreign file are matched by shapes alone, which is only safe if they explain the whole file. agon's
+/// own files describe their layers, and so may differ in a few, as for another image size or for additional heads.
+void check_same_network(const std::vector<TorchArray>& arrays, const StateDict& source, const std::string& name,
+                        const std::set<const TorchArray*>& done) {
+  const std::string unused = format_tensors(source.tensors, done);
+  const std::string missing = format_tensors(arrays, done);
+  if (!source.network && !unused.empty())
+    fail(ErrorCode::kData,
+         "{0} has tensors that the {1} has no place for: {2}{3}. Set {1}.layers to the file's architecture, or select "
+         "one of several networks with FILE:PREFIX. Layers of equal shapes need numbered names. To start without "
+         "these tensors, remove them from the file",
+         source.origin, name, unused, missing.empty() ? "" : "; and it lacks " + missing);
+  if (!is_mostly_done(arrays, done) && !is_mostly_done(source.tensors, done))
+    fail(ErrorCode::kData,
+         "{0} is from another architecture, so most of the {1} would start untrained: expected {2}; found {3}. Name "
+         "the earlier run's folder or preset in place of this run's settings, or remove {1}.init_from",
+         source.origin, name, missing, unused);
+}
+
 /// Adds warnings to `loaded` about the `new_classes`, and about the tensors of the network (`arrays`) and of the file
 /// (`source`) that were not copied, which are those missing from `done`.
 void warn_of_leftovers(const std::vector<TorchArray>& arrays, const StateDict& source, const GeneratorSpec& spec,
-                       std::set<const TorchArray*> done, const std::set<int64_t>& new_classes, LoadedWeights& loaded) {
-  // Per-worker running statistics are always computed anew, so they get no warning.
-  for (const std::vector<TorchArray>* side : {&arrays, &source.tensors})
-    for (const TorchArray& array : *side)
-      if (array.name.ends_with("running_count") ||
-          (array.name.find("running_") != std::string::npos && array.shape.size() == 2))
-        done.insert(&array);
+                       const std::set<const TorchArray*>& done, const std::set<int64_t>& new_classes,
+                       LoadedWeights& loaded) {
   std::vector<std::string> names;
   for (const int64_t index : new_classes) names.push_back(class_name(spec.class_names, index));
   if (!names.empty()) loaded.warnings.push_back("classes not in the file, initialized anew: " + format_some(names));
@@ -578,8 +627,7 @@ StateDict read_state_dict(const SafetensorsFile& file, const std::string& networ
   const std::string start = prefix.ends_with('.') ? prefix : prefix + ".";
   for (const SafeTensor& tensor : file.tensors()) {
     const bool is_selected = prefix.empty() ? owner_of(tensor.name) == owner : tensor.name.starts_with(start);
-    if (!is_selected) continue;
-    if (tensor.name.ends_with("num_batches_tracked")) continue;  // Unused, because BatchNorm's momentum is constant.
+    if (!is_selected || is_training_state(tensor)) continue;
     dict.tensors.push_back({tensor.name.substr(prefix.empty() ? 0 : start.size()), tensor.shape, tensor.floats()});
   }
   if (dict.tensors.empty())
@@ -611,6 +659,8 @@ LoadedWeights load_state_dict(const StateDict& source, const Network& network, c
   loaded.values.assign(network.parameters() + network.state(), std::numeric_limits<float>::quiet_NaN());
   ModuleCopier copier{source, spec, loaded};
   for (const auto& [target, module] : pairs) copier.copy_module(*module, *target);
+  add_needless(arrays, source, network, copier.done);
+  check_same_network(arrays, source, network.name(), copier.done);
 
   const auto count = std::count_if(loaded.values.begin(), loaded.values.begin() + network.parameters(),
                                    [](float value) { return !std::isnan(value); });

@@ -40,7 +40,8 @@ StateDict read_state_dict(const SafetensorsFile& file, const std::string& networ
 /// and otherwise by name. The rows of class embeddings, discriminator heads and classifiers are matched by class name.
 /// A linear layer keeps the weights of the inputs that both have if a class embedding or attributes are added or
 /// removed: new inputs get the weight 0, and removed ones enter the bias at their mean. Throws Error(kData) if no
-/// weight matrix matches, or if a matching tensor is not finite.
+/// weight matrix matches, if a matching tensor is not finite, if a tensor of an unknown network is left over, or if
+/// most values on both sides are.
 LoadedWeights load_state_dict(const StateDict& source, const Network& network, const GeneratorSpec& spec,
                               const ClassifierOutputs& classifiers);
 

@@ -337,18 +337,16 @@ TEST(InitFrom, NamesWhatItCannotLoad) {
     const std::string toml = R"(discriminator.layers = ["flatten", "linear heads"])";
     return load(settings_of(toml, keys), images({}, 2)).at("generator").warnings;
   };
-  EXPECT_EQ(
-      warnings(file({{"in.weight", {5, 4}},
-                     {"in.bias", {5}},
-                     {"a.weight", {5, 5}},
-                     {"b.weight", {5, 5}},
-                     {"out.weight", {4, 5}}})),
-      (Names{"not loaded, initialized anew: 1.weight [5, 5], 1.bias [5], 2.weight [5, 5], 2.bias [5] and 3.bias [4]",
-             "in the file, but not loaded: a.weight [5, 5] and b.weight [5, 5]"}))
-      << "the order of a and b is unknown";
+  const auto with_middle = [&](const std::string& first, const std::string& second) {
+    return file({{"in.weight", {5, 4}}, {"in.bias", {5}}, {first, {5, 5}}, {second, {5, 5}}, {"out.weight", {4, 5}}});
+  };
+  EXPECT_EQ(warnings(with_middle("fc1.weight", "fc2.weight")),
+            Names{"not loaded, initialized anew: 1.bias [5], 2.bias [5] and 3.bias [4]"});
   const std::map<std::string, std::vector<int64_t>> two = {{"a.fc.weight", {5, 4}}, {"b.fc.weight", {5, 4}}};
   EXPECT_EQ(warnings(file(two) + ":b").size(), 1u);
   expect_refused({
+      {"unknown order", [&] { warnings(with_middle("a.weight", "b.weight")); },
+       "no place for: a.weight [5, 5] and b.weight [5, 5]"},
       {"two networks", [&] { warnings(file(two)); }, "FILE:PREFIX"},
       {"wrong prefix", [&] { warnings(file(two) + ":c"); }, "no tensors whose names start with c."},
       {"other shapes",
