@@ -470,6 +470,7 @@ void update_averages(ModelImpl& model, const char* call, bool copies) {
 /// Takes the optimizer step, unless the backward pass has already applied it, and updates the EMAs.
 void finish_step(ModelImpl& model) {
   if (std::exchange(model.has_gradients, false)) model.batched.optimizer().step(model.gradient_scale);
+  model.has_used_gradients = true;
   model.change_weights("step()");
   update_averages(model, "step()", /*copies=*/false);
 }
@@ -608,6 +609,7 @@ void Model::set_weights(const Value& weights) const {
 
 Value Model::gradients() const {
   check_has_gradients(impl());
+  impl_->has_used_gradients = true;
   const Tensor all = as_vector(*impl_, batched().gradients());
   const Value y = impl_->tape->empty(1, all.shape);
   impl_->tape->math.assign(tensor_of(y), static_cast<float>(impl_->gradient_scale) * Factor(all));

@@ -87,7 +87,8 @@ struct ModelImpl {
   BatchedModel& batched;
   bool training;
   bool has_gradients = false;
-  double gradient_scale = 1;  ///< multiplies BatchedModel::gradients()
+  bool has_used_gradients = false;  ///< true once step() has applied gradients, or gradients() has read them
+  double gradient_scale = 1;        ///< multiplies BatchedModel::gradients()
   int64_t version = 0;
   const char* changed_by = "";
   int64_t number = 0;  ///< index among the models of its World

@@ -78,10 +78,15 @@ World::World(std::shared_ptr<Device> device, uint64_t seed, std::shared_ptr<Comm
 
 World::~World() noexcept(false) {
   if (!loop_->is_own || loop_->has_disagreed || std::uncaught_exceptions() > 0) return;
-  if (const Model* model = loop_->with_gradients(); model && is_server())
-    log_warning("warning: the {} has gradients from backward() that no step() has applied", model->impl().name());
   loop_->check_agreement("the end of the World");
   device_->synchronize();
+  for (const Model& model : loop_->models)
+    if (model.impl().has_gradients && !model.impl().has_used_gradients)
+      fail(ErrorCode::kUsage,
+           "the {} was never trained, because no step() has applied the gradients from backward(); step() it",
+           model.impl().name());
+  if (const Model* model = loop_->with_gradients(); model && is_server())
+    log_info("the loop has ended without a step() for the last gradients of the {}", model->impl().name());
 }
 
 void World::set_alive(std::vector<int64_t> alive) {

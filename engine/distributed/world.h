@@ -138,8 +138,9 @@ class World {
   /// Collective. Throws Error(kUsage) if there are more than `workers` + 1 ranks, or if the ranks pass different values
   /// of `workers` or `seed`.
   World(std::shared_ptr<Device> device, int64_t workers, uint64_t seed, const WorldOptions& options = {});
-  /// Waits, in a custom training loop, for the device and the other ranks, and throws any error that they report. Does
-  /// not wait if an exception is already propagating.
+  /// Waits, in a custom training loop, for the device and the other ranks, and throws any error that they report.
+  /// Throws Error(kUsage) if a model's gradients were never applied or read. Does neither while an exception
+  /// propagates.
   ~World() noexcept(false);
   World(const World&) = delete;
   World& operator=(const World&) = delete;

@@ -122,6 +122,20 @@ TEST(TrainingLoop, SomeWorkersStepWhileTheOthersRest) {
   EXPECT_MISTAKE("on the same side", world.on({1}, [&] { D.backward(D(x)); }));
 }
 
+TEST(TrainingLoop, AModelThatNeverStepsIsAnError) {
+  const auto run = [](const std::function<void(const Model&)>& after_backward) {
+    World world(test_device(), 2, 1);
+    const Model D = world.worker_model(gain(), kSgd);
+    while (world.next_iteration(3)) {
+      D.backward(D(world.scatter(world.from_host(2, {}, {1, 2}))));
+      if (world.every(2)) after_backward(D);  // The gradients of iteration 3 are left over.
+    }
+  };
+  EXPECT_MISTAKE("the gain was never trained", run([](const Model&) {}));
+  run([](const Model& D) { D.step(); });
+  run([](const Model& D) { D.gradients(); });
+}
+
 TEST(TrainingLoop, WeightsAndGradientsAreValues) {
   World world(test_device(), 3, 1);
   const Model D = world.worker_model(gain(), kSgd);
