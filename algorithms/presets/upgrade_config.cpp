@@ -8,7 +8,6 @@
 #include "algorithms/metrics/evaluation.h"
 #include "engine/config/toml.h"
 #include "engine/text.h"
-#include "kernels/runtime/log.h"
 
 namespace agon {
 namespace {
@@ -44,27 +43,21 @@ void erase_removed_keys(json& config) {
   erase("world", "server", "auto");
 }
 
-struct UnknownKey {
-  std::string key;  ///< "section.name"
-  json value;
-};
-
-/// Erases from `config` the keys that this build does not know, and returns them. A plugin may declare algorithm.*
-/// keys, so those stay if the run `has_plugins`.
-std::vector<UnknownKey> erase_unknown_keys(json& config, bool has_plugins) {
+/// Throws Error(kUsage) if `config`, which `writer` wrote, has a key that this build does not know. A plugin may
+/// declare algorithm.* keys, so those are accepted if the run `has_plugins`.
+void check_known_keys(const json& config, bool has_plugins, const std::string& origin, const std::string& writer) {
   const std::vector<std::string> known = keys_of_all_algorithms();
-  const json before = config;
-  std::vector<UnknownKey> erased;
-  for (const auto& [section, keys] : before.items()) {
+  for (const auto& [section, keys] : config.items()) {
     if (!keys.is_object() || (has_plugins && section == "algorithm")) continue;
     for (const auto& [name, value] : keys.items()) {
       const std::string key = section + "." + name;
-      if (std::ranges::count(known, key) > 0) continue;
-      config[section].erase(name);
-      erased.push_back({key, value});
+      if (std::ranges::count(known, key) == 0)
+        fail(ErrorCode::kUsage,
+             "{} was written by {}, and has {:.100} = {:.100}, which {} does not know; use that build, or remove the "
+             "key to go on without it; or did you mean \"{}\"?",
+             origin, writer, key, to_toml(value), build_name(), nearest(key.substr(0, 200), known));
     }
   }
-  return erased;
 }
 
 /// Formats `table` as TOML, with one line "section.name = value" for each key.
@@ -93,17 +86,9 @@ std::string upgrade_config(const std::string& text, const std::string& origin, C
   erase_removed_keys(table);
 
   const bool has_plugins = !stored.value("/run/plugins"_json_pointer, json()).empty();
-  if (const json name = stored.value("/algorithm/name"_json_pointer, json());
-      name.is_string() && !has_plugins && use != ConfigUse::kInspect)
+  if (const json name = stored.value("/algorithm/name"_json_pointer, json()); name.is_string() && !has_plugins)
     algorithm_kind(name.get<std::string>());  // Throws for the run of another program.
-  for (const UnknownKey& unknown : erase_unknown_keys(table, has_plugins)) {
-    const std::string problem = fmt::format("{} was written by {}, and has {:.100} = {:.100}, which {} does not know",
-                                            origin, format.writer, unknown.key, to_toml(unknown.value), build_name());
-    if (use != ConfigUse::kInspect)
-      fail(ErrorCode::kUsage, "{}; use that build, or remove the key to go on without it; or did you mean \"{}\"?",
-           problem, nearest(unknown.key.substr(0, 200), keys_of_all_algorithms()));
-    log_warning("warning: {}; ignoring it", problem);
-  }
+  check_known_keys(table, has_plugins, origin, format.writer);
   if (table == stored) return text;  // Nothing has changed, so error messages keep their line numbers.
   return config_header() + dotted_key_toml(table);
 }

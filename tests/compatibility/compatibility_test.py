@@ -2,8 +2,9 @@
 """Stable names and files of earlier versions keep working, and files of later ones are refused and left as they are.
 
     compatibility_test.py BUILD [TEST...]
-    compatibility_test.py BUILD --record VERSION     adds a folder of files beside this script; never change an earlier one
+    compatibility_test.py BUILD --record VERSION     adds a folder of files beside this script, and their hashes to SHA256SUMS
 """
+import hashlib
 import json
 import os
 import re
@@ -89,12 +90,22 @@ def write_files():
     edit("run/config.toml", re.escape(os.getcwd() + "/"), "")
 
 
+def checksums(folder):
+    """Returns the lines of SHA256SUMS for the files in `folder`."""
+    return [f"{hashlib.sha256(path.read_bytes()).hexdigest()}  {path.relative_to(HERE)}" for path in sorted(folder.rglob("*")) if path.is_file()]
+
+
 def record(version):
+    if (HERE / version).exists() or f"  {version}/" in (HERE / "SHA256SUMS").read_text():
+        print(f"the files of {version} are recorded already, and must never change; record under another name", file=sys.stderr)
+        sys.exit(2)
     with tempfile.TemporaryDirectory() as folder:
         os.chdir(folder)
         write_files()
         shutil.copytree(".", HERE / version, ignore=shutil.ignore_patterns(".*", "*.lock", "*.html", "*.md", "*.npz", "tiny.*", "taught", "cache", "samples"))
         (HERE / version / "expected.json").write_text(json.dumps(results()) + "\n")
+    with open(HERE / "SHA256SUMS", "a") as sums:
+        print(*checksums(HERE / version), sep="\n", file=sums)
 
 
 def edit(path, pattern, replacement):
@@ -147,6 +158,13 @@ class CompatibilityTest(unittest.TestCase):
         self.assertEqual(pinned - found, set(), "these stable names are gone, or no longer marked as stable")
         self.assertEqual(found - pinned, set(), "add these stable names to stable_names.txt")
 
+    def test_recorded_files_never_change(self):
+        for version in "0.1.0", "0.1.0-fd5b450d":
+            done = subprocess.run([sys.executable, HERE / "compatibility_test.py", BUILD, "--record", version], capture_output=True, text=True, timeout=60)
+            self.assertEqual((done.returncode, "recorded already" in done.stderr), (2, True))
+        found = [line for file in HERE.glob("*/expected.json") for line in checksums(file.parent)]
+        self.assertCountEqual(found, (HERE / "SHA256SUMS").read_text().splitlines())
+
     def test_earlier_files_give_their_results(self):
         for file in HERE.glob("*/expected.json"):
             with self.subTest(file.parent.name):
@@ -154,11 +172,22 @@ class CompatibilityTest(unittest.TestCase):
                 self.assertIn("finished", agon("status run"))
                 self.assertNotIn("No discriminator was attacked", agon(AUDIT + " --json"))
                 agon("plan run/config.toml")
+                for pattern, _ in READERS:
+                    self.assertTrue(list(Path().glob(pattern)), pattern)
                 for key, values in results().items():
                     np.testing.assert_allclose(values, json.loads(file.read_text())[key], atol=5e-3, err_msg=key)
-                for name, command in READERS:
-                    if command not in (RESUME, AUDIT, EVAL, "export run --out model/") and os.path.exists(name):
+                for _, command in READERS:
+                    if command not in (RESUME, AUDIT, EVAL, "export run --out model/"):
                         agon(command)
+
+    def test_earlier_runs_resume_from_each_checkpoint(self):
+        for file in HERE.glob("*/expected.json"):
+            with self.subTest(file.parent.name):
+                self.enter(file.parent)
+                for newest in Path("run/checkpoints").glob("iteration-*4.*"):
+                    newest.unlink()
+                self.assertIn("resuming from iteration 2", agon(RESUME))
+                np.testing.assert_allclose(sample("run")["arr_0"].ravel() / 255, json.loads(file.read_text())["resumed_pixels"], atol=5e-3)
 
     def test_newer_files_are_refused_and_stay(self):
         own = self.enter()
@@ -203,8 +232,13 @@ class CompatibilityTest(unittest.TestCase):
     def test_removed_keys(self):
         self.enter("0.1.0")
         edit("run/config.toml", r"\[generator\]", "[generator]\nunheard_of = 1")
-        self.assertIn("ignoring it", agon(AUDIT))
-        self.assertIn("was written by agon 0.1.0", agon(RESUME, 2))
+        before = snapshot()
+        for command in AUDIT, RESUME:
+            self.assertRegex(agon(command, 2), "was written by agon 0.1.0.*generator.unheard_of.*remove the key")
+        self.assertEqual(snapshot(), before)
+        agon("report run --out r.html")
+        edit("run/config.toml", "unheard_of = 1", "")
+        agon(AUDIT)
 
     def test_an_unfinished_generator_says_so_everywhere(self):
         self.enter("0.1.0")

@@ -216,7 +216,7 @@ Settings settings_of_source(const SettingsSource& source, const std::vector<std:
 
 Settings settings_of_run(const std::string& folder, const std::vector<std::string>& overrides) {
   const std::string config = Folder(folder) / "config.toml";
-  return settings_of_config(upgrade_config(read_text(config), config, ConfigUse::kInspect), config, overrides);
+  return settings_of_config(upgrade_config(read_text(config), config, ConfigUse::kResume), config, overrides);
 }
 
 Settings settings_of_run(const std::string& folder, std::vector<std::string> overrides, const Frontend& frontend) {
