@@ -1,6 +1,8 @@
 #include "algorithms/presets/resolve_settings.h"
 
+#include <mutex>
 #include <nlohmann/json.hpp>
+#include <set>
 
 #include "algorithms/core/algorithm.h"
 #include "algorithms/core/options.h"
@@ -12,6 +14,7 @@
 #include "algorithms/presets/upgrade_config.h"
 #include "engine/config/toml.h"
 #include "engine/text.h"
+#include "kernels/runtime/log.h"
 
 namespace agon {
 namespace {
@@ -92,7 +95,6 @@ Settings default_settings(const AlgorithmKind& algorithm) {
     withdraw_keys(settings, algorithm);
     settings.set_text("algorithm.name", algorithm.name);  // Sites get the keys that are set.
   }
-  // Keys of other algorithms are not errors: a sweep may pass algorithm.kappa to both MD-GAN and FL-GAN.
   for (const auto& [name, kind] : algorithm_kinds()) settings.declare_ignored(kind.options);
   return settings;
 }
@@ -113,6 +115,37 @@ Settings read_algorithm_and_plugins(const std::vector<TomlText>& texts, const st
   return settings;
 }
 
+/// Returns whether only other algorithms than that of `settings` have `key`.
+bool is_of_another_algorithm(const Settings& settings, const std::string& key) {
+  const auto has_key = [&](const auto& named) {
+    return std::ranges::count(named.second.options, key, &Settings::Option::key) > 0;
+  };
+  return !settings.has(key) && std::ranges::any_of(algorithm_kinds(), has_key);
+}
+
+/// Says once that `key` is left out of the runs of `algorithm`. Settings are resolved many times, as in a sweep.
+void note_left_out(const std::string& key, const std::string& origin, const std::string& algorithm) {
+  static std::mutex guard;
+  static std::set<std::string> said;
+  const std::string text = fmt::format("{} has no key {}, so it runs without that of {}", algorithm, key, origin);
+  const std::lock_guard lock(guard);
+  if (said.insert(text).second) log_info("{}", text);
+}
+
+/// Reads `texts`, of which the last is the file and the others are its bases. They lose the keys that were meant for an
+/// algorithm which the file or the overrides have replaced by `algorithm`.
+void read_texts(Settings& settings, const std::vector<TomlText>& texts, const std::string& algorithm) {
+  const bool is_replaced = config_of(read_algorithm_and_plugins(texts, {}, "")).algorithm.name != algorithm;
+  for (const TomlText& text : texts) {
+    const bool is_base_preset = &text != &texts.back();
+    settings.read_toml(text.text, text.origin, /*quiet=*/is_base_preset || is_replaced);
+  }
+  const nlohmann::json keys = parse_toml(texts.back().text, texts.back().origin).value("algorithm", nlohmann::json());
+  for (const auto& [name, value] : keys.items())
+    if (is_of_another_algorithm(settings, "algorithm." + name))
+      note_left_out("algorithm." + name, texts.back().origin, algorithm);
+}
+
 }  // namespace
 
 Settings detail::with_algorithm(const Settings& settings, const std::string& name) {
@@ -130,6 +163,21 @@ Settings resolve_settings(const std::string& toml, const std::string& origin, co
   return resolve_upgraded(upgrade_config(toml, origin, ConfigUse::kStart), origin, overrides, origin_of_overrides);
 }
 
+std::vector<std::string> applicable_overrides(const std::string& toml, const std::string& origin,
+                                              std::vector<std::string> overrides,
+                                              const std::string& origin_of_overrides) {
+  const Settings early_settings = read_algorithm_and_plugins(with_bases(toml, origin), overrides, origin_of_overrides);
+  check_plugins(early_settings, origin);
+  const Settings settings = default_settings(algorithm_of(early_settings));
+  std::erase_if(overrides, [&](const std::string& assignment) {
+    const std::string key = trimmed(assignment.substr(0, assignment.find('=')));
+    if (!is_of_another_algorithm(settings, key)) return false;
+    note_left_out(key, origin_of_overrides, config_of(early_settings).algorithm.name);
+    return true;
+  });
+  return overrides;
+}
+
 Settings resolve_upgraded(const std::string& toml, const std::string& origin, const std::vector<std::string>& overrides,
                           const std::string& origin_of_overrides) {
   const std::vector<TomlText> texts = with_bases(toml, origin);
@@ -137,10 +185,7 @@ Settings resolve_upgraded(const std::string& toml, const std::string& origin, co
   const Settings early_settings = read_algorithm_and_plugins(texts, overrides, origin_of_overrides);
   check_plugins(early_settings, origin);
   Settings settings = default_settings(algorithm_of(early_settings));
-  for (const TomlText& text : texts) {
-    const bool is_base_preset = &text != &texts.back();
-    settings.read_toml(text.text, text.origin, /*quiet=*/is_base_preset);
-  }
+  read_texts(settings, texts, config_of(early_settings).algorithm.name);
   // A file that gives a budget and no iterations spends the budget, whatever the preset that it extends says.
   const nlohmann::json run = parse_toml(toml, origin).value("run", nlohmann::json::object());
   const bool is_program = algorithm_of(early_settings).is_program;

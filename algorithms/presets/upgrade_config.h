@@ -10,18 +10,22 @@ namespace agon {
 
 /// Says what a file of settings is read for.
 enum class ConfigUse {
-  kStart,    ///< a new run; the file may be a user's
-  kResume,   ///< the run that wrote it, which must continue exactly
-  kInspect,  ///< reports and audits of that run, which can do without a key
+  kStart,   ///< a new run; the file may be a user's
+  kResume,  ///< the run that wrote it, to continue, audit or report it
 };
 
-/// Returns the TOML `text` without the keys that this build does not know, if a run wrote it. Such a key causes a
-/// warning with ConfigUse::kInspect, and otherwise an Error(kUsage) that names `origin`. Throws RefusedFile
-/// for a file of a newer format.
+/// Returns the TOML `text` in the keys of this build, if a run wrote it. Throws Error(kUsage), which names `origin`,
+/// for a key that this build does not know, and RefusedFile for a file of a newer format.
 std::string upgrade_config(const std::string& text, const std::string& origin, ConfigUse use);
 
 /// Works like resolve_settings() for a preset or a result of upgrade_config(), which needs no further upgrade.
 Settings resolve_upgraded(const std::string& toml, const std::string& origin, const std::vector<std::string>& overrides,
                           const std::string& origin_of_overrides = "--set");
+
+/// Returns the key=value `overrides` without those whose keys only other algorithms have, which resolve_upgraded()
+/// would refuse, and logs each of those keys. A sweep can thus give algorithm.kappa to both MD-GAN and FL-GAN.
+std::vector<std::string> applicable_overrides(const std::string& toml, const std::string& origin,
+                                              std::vector<std::string> overrides,
+                                              const std::string& origin_of_overrides);
 
 }  // namespace agon

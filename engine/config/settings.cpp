@@ -12,7 +12,6 @@
 #include "engine/config/toml.h"
 #include "engine/text.h"
 #include "kernels/error.h"
-#include "kernels/runtime/log.h"
 
 namespace agon {
 namespace {
@@ -187,7 +186,7 @@ struct Settings::Impl {
 
   std::vector<Option> options;
   std::map<std::string, Value> values;
-  std::set<std::string> ignored;  ///< Keys that are accepted but have no effect.
+  std::set<std::string> ignored;  ///< Keys of other algorithms; see declare_ignored().
   std::set<std::string> withdrawn;
   ParsedStructs structs;
   std::string missing_right;
@@ -240,14 +239,11 @@ struct Settings::Impl {
       if (where.empty()) return;
       fail(ErrorCode::kUsage, "{} does not apply to this program ({}); remove it", key, where);
     }
-    if (ignored.contains(key)) {
-      static std::mutex guard;
-      static std::set<std::string> warned;  // A sweep applies the same settings to each of its runs.
-      const std::string text = fmt::format("{} has no effect here and is ignored ({})", key, where);
-      const std::lock_guard lock(guard);
-      if (warned.insert(text).second) log_warning("{}", text);
-      return;
-    }
+    if (ignored.contains(key))
+      fail(ErrorCode::kUsage,
+           "{} belongs to another algorithm, and would have no effect ({}); remove it, or set algorithm.name to an "
+           "algorithm that has it",
+           key, where);
     if (!values.contains(key)) unknown(key, where);
     json good = checked(key, std::move(value), where);
     Value& entry = values[key];

@@ -64,14 +64,14 @@ class Settings {
   /// Adds keys. Declaring a key again replaces its default, and its description if there is a new one. The key keeps
   /// its type and choices, and its range can only narrow.
   void declare(const std::vector<Option>& options);
-  /// Adds keys that are accepted with a warning but have no effect, such as those of another algorithm.
+  /// Adds the keys of other algorithms. Setting one throws Error(kUsage), unless read_toml() is told to skip them.
   void declare_ignored(const std::vector<Option>& options);
   /// Removes a key from options(), and freezes its value. A file or assignment that sets the key is then an error, and
   /// set_integer() and set_text() have no effect on it.
   void withdraw(const std::string& key);
 
   /// Reads values from a TOML text. `origin` (a file name) appears in error messages, with line numbers. If `quiet`,
-  /// ignored keys cause no warning.
+  /// the keys of declare_ignored() are skipped.
   void read_toml(std::string_view text, const std::string& origin, bool quiet = false);
   /// Applies one `key=value` assignment. The value is in TOML syntax; strings need no quotes.
   void set(std::string_view assignment, const std::string& origin = "--set");

@@ -334,8 +334,8 @@ TEST(WeightedFeedback, FollowsThePapersObjectives) {
 TEST(WeightedFeedback, EqualsMdGanWithOneDiscriminator) {
   // With a single worker, any weighting of the feedback reduces to MD-GAN.
   const auto G = [](const char* name) {
-    const Settings s = settings_of(kRing, {fmt::format("algorithm.name={}", name), "run.iterations=1",
-                                           "world.workers=1", "algorithm.swap_epochs=0"});
+    const Settings s =
+        settings_of(kRing, {fmt::format("algorithm.name={}", name), "run.iterations=1", "world.workers=1"});
     Trainer trainer(s, data_of(s));
     trainer.fit();
     return trainer.context().state().models().at("generator")->replica_weights(0);

@@ -260,10 +260,11 @@ TEST(Settings, ChoicesSelectTheirEnumerators) {
   expect(ren, "algorithm.schedule", "best-channels", kScheduleChoices, ScheduleKind::kBestChannels);
 }
 
-TEST(Presets, KeysOfOtherAlgorithmsAreIgnored) {
-  const Settings settings =
-      resolve_settings(preset("md-gan-mnist-mlp").toml, "p", {"algorithm.name=fl-gan", "algorithm.kappa=2"});
+TEST(Presets, AnotherAlgorithmDropsOnlyTheKeysOfThePreset) {
+  const Settings settings = resolve_settings(preset("md-gan-mnist-mlp").toml, "p", {"algorithm.name=fl-gan"});
   EXPECT_FALSE(settings.has("algorithm.kappa"));
+  EXPECT_THROW(resolve_settings(preset("md-gan-mnist-mlp").toml, "p", {"algorithm.name=fl-gan", "algorithm.kappa=2"}),
+               Error);
   EXPECT_THROW(resolve_settings(preset("md-gan-mnist-mlp").toml, "p", {"algorithm.kapa=2"}), Error);
 }
 

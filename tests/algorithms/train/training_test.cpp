@@ -94,7 +94,7 @@ const std::vector<Run>& runs() {
       {"md_gan_constant_trimmed",
        kRing,
        {"algorithm.byzantine_workers=1", "algorithm.aggregation=trimmed-mean", "algorithm.attack=constant",
-        "world.crash_every=9"}},
+        R"(world.crash=["9:1", "18:3"])"}},
       {"md_gan_roaming",
        kRing,
        {"algorithm.discriminators=2", "algorithm.swap_optimizer_state=transfer", "algorithm.swap_epochs=0.5"}},
@@ -418,9 +418,9 @@ TEST(Plan, CountsRareExchanges) {
   for (const Row& row :
        {Row{"md-gan", 625 * (5 + 4)}, Row{"fl-gan", 2 * 625 * (5 + 4)}, Row{"md-gan-async", 125 * 5 + 156 * 4}}) {
     SCOPED_TRACE(row.name);
-    const Settings s =
-        settings_of(kRing, {"algorithm.name=" + row.name, "algorithm.swap_epochs=30", "algorithm.round_epochs=30",
-                            "run.iterations=300000", "world.crash=[\"150000:1\"]"});
+    const char* const period = row.name == "fl-gan" ? "algorithm.round_epochs=30" : "algorithm.swap_epochs=30";
+    const Settings s = settings_of(
+        kRing, {"algorithm.name=" + row.name, period, "run.iterations=300000", "world.crash=[\"150000:1\"]"});
     const nlohmann::json planned = plan(s, shape_of(data_of(s)));
     EXPECT_GT(planned["traffic"]["per_exchange"]["discriminators"], 0);
     EXPECT_NEAR(planned["traffic"]["total"]["discriminators"]["messages"].get<double>(), row.messages,

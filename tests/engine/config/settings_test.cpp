@@ -195,12 +195,13 @@ TEST(Settings, AccessByNameChecksKeyAndType) {
       "algorithm's registration");
 }
 
-TEST(Settings, IgnoredKeysAreAccepted) {
+TEST(Settings, IgnoredKeysAreRefusedOrSkipped) {
   Settings settings = example();
   settings.declare_ignored(
       {{"algorithm.grid", "3", "of another algorithm"}, {"algorithm.batch_size", "1", "declared already"}});
-  settings.read_toml("algorithm.grid = 3\nalgorithm.batch_size = 5", "my.toml");
-  settings.set("algorithm.grid=x");
+  settings.read_toml("algorithm.grid = 3\nalgorithm.batch_size = 5", "my.toml", /*quiet=*/true);
+  EXPECT_NE(message([&] { settings.set("algorithm.grid=x"); }).find("another algorithm"), std::string::npos);
+  EXPECT_THROW(settings.read_toml("algorithm.grid = 3", "my.toml"), Error);
   EXPECT_FALSE(settings.has("algorithm.grid"));
   EXPECT_EQ(settings.integer("algorithm.batch_size"), 5);
   EXPECT_NE(message([&] { settings.set("algorithm.grod=1"); }).find("unknown key"), std::string::npos);
