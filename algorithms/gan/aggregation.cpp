@@ -1,5 +1,6 @@
 #include "algorithms/gan/aggregation.h"
-#include "kernels/runtime/log.h"
+
+#include <algorithm>
 
 namespace agon {
 
@@ -9,16 +10,14 @@ RobustAggregation::RobustAggregation(const TrainContext& context, int64_t worker
   const auto& options = context.settings().get<AggregationOptions>();
   const char* const key = "algorithm.byzantine_tolerance";
   aggregation_.rule = options.rule;
-  aggregation_.tolerate = options.tolerance > 0 ? options.tolerance : default_tolerance;
+  aggregation_.tolerate = options.tolerance > 0 ? options.tolerance : std::max<int64_t>(1, default_tolerance);
   if (workers < min_workers())
     fail(
         ErrorCode::kUsage,
         "algorithm.aggregation \"{}\" with {} = {} needs {} workers per {}, but there may be only {}; use more workers "
-        "per {} or a smaller tolerance",
-        options.rule.name, key, aggregation_.tolerate, min_workers(), unit_, workers, unit_);
-  if (rule() == Aggregation::Rule::kTrimmedMean && aggregation_.tolerate == 0 && world_.screening() &&
-      world_.is_server())
-    log_warning("algorithm.aggregation \"trimmed-mean\" trims nothing; set {} to at least 1", key);
+        "per {}{}",
+        options.rule.name, key, aggregation_.tolerate, min_workers(), unit_, workers, unit_,
+        aggregation_.tolerate > 1 ? " or a smaller tolerance" : ", or the rule \"mean\"");
 }
 
 int64_t RobustAggregation::min_workers() const {
@@ -26,13 +25,18 @@ int64_t RobustAggregation::min_workers() const {
   return 2 * aggregation_.tolerate + (rule() == Aggregation::Rule::kKrum ? 3 : 1);
 }
 
-Aggregation RobustAggregation::over(int64_t workers) {
-  if (workers < min_workers() && !std::exchange(warned_, true) && world_.is_server())
-    log_warning(
-        "iteration {}: a {} has only {} workers, but robust aggregation needs {} to tolerate {} Byzantine ones; "
-        "attacks can now affect the generator",
-        world_.iteration(), unit_, workers, min_workers(), aggregation_.tolerate);
-  return aggregation_;
+Aggregation RobustAggregation::over(int64_t workers) const {
+  if (workers >= min_workers()) return aggregation_;
+  const Membership& members = world_.membership();
+  const bool has_lost_workers = std::ssize(members.alive()) < members.workers();
+  // A dry run loses only the workers that the settings tell it to.
+  const bool is_failure = has_lost_workers && world_.device().holds_data();
+  fail(is_failure ? ErrorCode::kRun : ErrorCode::kUsage,
+       "algorithm.aggregation needs {} workers per {} to withstand {} Byzantine, but has only {}; {}", min_workers(),
+       unit_, aggregation_.tolerate, workers,
+       has_lost_workers
+           ? "resume the run when the missing workers are back, or start one with more workers or fewer failures"
+           : "raise algorithm.client_fraction or world.workers");
 }
 
 }  // namespace agon

@@ -26,22 +26,22 @@ struct AggregationOptions {
       "Byzantine-robust coordinate-wise median, trimmed mean or Krum, which weight all workers equally.");
   int64_t tolerance = keys.integer("algorithm.byzantine_tolerance", 0, {0, 1 << 20},
                                    "Number of Byzantine workers f that robust aggregation withstands; 0 means "
-                                   "algorithm.byzantine_workers where that key exists, and 1 elsewhere.");
+                                   "algorithm.byzantine_workers where that key is positive, and 1 elsewhere.");
 };
 
 /// Holds the rule by which the server aggregates feedback or models, and checks that it has enough workers.
 class RobustAggregation {
  public:
   /// Reads AggregationOptions. `workers` is the number of workers whose values are aggregated for each `unit`, "batch"
-  /// or "round". `default_tolerance` applies if algorithm.byzantine_tolerance is 0. Throws Error(kUsage) if there are
-  /// too few workers for that tolerance.
+  /// or "round". `default_tolerance`, but at least 1, applies if algorithm.byzantine_tolerance is 0. Throws
+  /// Error(kUsage) if there are too few workers for that tolerance.
   RobustAggregation(const TrainContext& context, int64_t workers, std::string unit, int64_t default_tolerance = 1);
 
   /// Returns the rule.
   Aggregation::Rule rule() const { return aggregation_.rule; }
-  /// Returns the rule and its tolerance, for aggregating over `workers` workers. Warns once if failures have left too
-  /// few.
-  Aggregation over(int64_t workers);
+  /// Returns the rule and its tolerance, for aggregating over `workers` workers. Throws if they are too few:
+  /// Error(kRun) if workers have failed, and Error(kUsage) if the settings are the cause.
+  Aggregation over(int64_t workers) const;
 
  private:
   /// Returns how many workers the rule needs for its tolerance.
@@ -50,7 +50,6 @@ class RobustAggregation {
   const World& world_;
   const std::string unit_;
   Aggregation aggregation_;
-  bool warned_ = false;
 };
 
 }  // namespace agon
