@@ -250,6 +250,7 @@ add_unittest(compatibility/compatibility_test.py LABELS build:agon_bench build:s
 add_script_test(docs/docs_test.py
                 LABELS build:agon_bench build:emulated_devices build:layer_and_term build:md_gan_weighted pip:onnx)
 add_unittest(docs/public_api_test.py WITHOUT_AGON LABELS pip:cxxheaderparser)
+add_unittest(tools/algorithm_keys_test.py)
 add_unittest(tools/arrays_test.py LABELS hostile)
 add_unittest(tools/conventions_test.py LABELS release apt:torch apt:torchvision pip:datasets)
 add_unittest(tools/dashboard_test.py LABELS apt:browser)
@@ -292,6 +293,7 @@ target_link_libraries(interpret PRIVATE agon::engine)
 add_script_test(engine/autograd/fuzz_test.py NAME autograd_fuzz_test WITHOUT_AGON
                 LABELS build:interpret apt:references apt:torch)
 add_script_test(datasets/image_formats_test.py WITHOUT_AGON LABELS hostile build:print_frames apt:references)
+add_script_test(tools/bundle_test.sh WITHOUT_AGON)
 add_script_test(tools/count_skips_test.sh WITHOUT_AGON)
 add_script_test(tools/setup_test.sh WITHOUT_AGON)
 add_unittest(tools/wheel_licenses_test.py WITHOUT_AGON)

@@ -159,7 +159,9 @@ std::string keys_page() {
 
   body +=
       "## Keys of each algorithm\n\nSelect an algorithm with `algorithm.name`. Its table lists its own keys, and the "
-      "shared keys whose default it changes. Keys of other algorithms are ignored with a warning.\n\n";
+      "shared keys whose default it changes. Setting a key of another algorithm is an error. Such a key is only left "
+      "out, with a note, if you replace the algorithm of a preset or a file, or if another run of the same sweep has "
+      "it.\n\n";
   for (const auto& [name, kind] : algorithm_kinds()) {
     std::string description = sentence(kind.description);
     description.front() = static_cast<char>(std::toupper(static_cast<unsigned char>(description.front())));

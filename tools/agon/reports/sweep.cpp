@@ -274,9 +274,11 @@ void check_sweep_runs_alone(const SweepArguments& arguments) {
 /// Resolves the settings of `run`, and loads its earlier result. `sets` are the user's own overrides.
 SweptRun prepare_swept_run(const SweepRun& run, const SweepArguments& arguments, const std::vector<std::string>& sets) {
   const SettingsSource source = settings_source(run.preset);
+  const std::vector<std::string> assignments =
+      applicable_overrides(source.text, source.origin, run.assignments, "the sweep");
   SweptRun swept{.run = run,
                  .folder = Folder(arguments.out) / run.name,
-                 .settings = resolve_upgraded(source.text, source.origin, run.assignments, "the sweep"),
+                 .settings = resolve_upgraded(source.text, source.origin, assignments, "the sweep"),
                  .selected = arguments.only.empty() || std::ranges::count(arguments.only, run.name) > 0};
   // Only the user's own --set may allow downloads or file access, because a sweep file is untrusted.
   download_assigned_models(swept.settings, sets);
@@ -292,6 +294,17 @@ SweptRun prepare_swept_run(const SweepRun& run, const SweepArguments& arguments,
   }
   if (!arguments.plan) load_previous_result(swept, arguments.retry);
   return swept;
+}
+
+/// Throws Error(kUsage) if the sweep sets a key that none of its algorithms has.
+void check_keys_apply(const std::vector<SweptRun>& runs) {
+  for (const SweptRun& swept : runs)
+    for (const std::string& assignment : swept.run.assignments) {
+      const std::string key = trimmed(assignment.substr(0, assignment.find('=')));
+      if (std::ranges::none_of(runs, [&](const SweptRun& other) { return other.settings.has(key); }))
+        fail(ErrorCode::kUsage, "{} belongs to none of the sweep's algorithms, and would have no effect; remove it",
+             key);
+    }
 }
 
 /// Implements `agon sweep`: validates all runs, trains those that have not ended yet, and reports the results.
@@ -310,6 +323,7 @@ void sweep(SweepArguments arguments) {
   std::vector<SweptRun> runs;
   for (const SweepRun& run : sweep.runs)
     with_run_context(sweep, run, [&] { runs.push_back(prepare_swept_run(run, arguments, sets)); });
+  check_keys_apply(runs);
   SharedData data;
   for (const SweptRun& swept : runs)
     if (swept.is_pending())
