@@ -9,6 +9,7 @@
 #include <numeric>
 
 #include "algorithms/core/options.h"
+#include "algorithms/core/turn_floor.h"
 #include "algorithms/multi_discriminator/class_aware.h"
 
 namespace agon {
@@ -26,7 +27,7 @@ class Cyclic final : public Algorithm {
   }
 
   void iterate() override {
-    const int64_t n = next_worker();
+    const int64_t n = turn_floor.take_turns(world.iteration(), {preferred_worker()}).front();
     trace().concurrently([&] {
       world.send(n, server_G, G, options.model_precision);
       world.send(n, server_D, D, options.model_precision);
@@ -38,6 +39,7 @@ class Cyclic final : public Algorithm {
     });
   }
   Model eval_generators() const override { return server_G; }
+  int64_t min_iterations(int64_t turns) const override { return turn_floor.rounds_for(turns); }
 
  private:
   /// Takes step `l` of a worker's turn, with that worker's own optimizer state. Both networks learn from the same
@@ -51,9 +53,9 @@ class Cyclic final : public Algorithm {
     G.step(gan.generator_loss(D, real, fake, loss_options));
   }
 
-  /// Returns the worker that trains in this iteration. Workers get turns in proportion to their samples; multiples of
-  /// the golden ratio spread these turns evenly over time.
-  int64_t next_worker() {
+  /// Returns the worker that trains in this iteration, unless another is overdue. Workers get turns in proportion to
+  /// their samples; multiples of the golden ratio spread these turns evenly over time.
+  int64_t preferred_worker() {
     trace().mark_change_at(world.iteration() + 1);
     std::vector<double> cumulative_counts = gan.sample_counts(workers().alive());
     std::partial_sum(cumulative_counts.begin(), cumulative_counts.end(), cumulative_counts.begin());
@@ -79,6 +81,7 @@ class Cyclic final : public Algorithm {
 
   const CyclicOptions& options = context().settings().get<CyclicOptions>();
   Gan gan{context()};
+  TurnFloor turn_floor{context(), /*per_round=*/1};
   const Model G = gan.add_generator(Place::kWorkers), D = gan.add_discriminator(Place::kWorkers);
   // They hold the weights between turns.
   const Model server_G = gan.add_generator(Place::kServer, {.trains = false});

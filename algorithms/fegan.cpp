@@ -30,7 +30,7 @@ class FeGan final : public Algorithm {
   void iterate() override {
     if (schedule_.clients().empty()) {  // all selected devices failed: others restart from the last average
       gans_.restart();
-      schedule_.begin(schedule_.next());
+      schedule_.begin(schedule_.next(round_of(world.iteration())));
       trace().mark_change_at(world.iteration() + 1);
     }
     // Selected devices: one local GAN iteration.
@@ -40,7 +40,7 @@ class FeGan final : public Algorithm {
     if (!due) return;
     // Server, every K iterations: send the next round's devices the average weighted by exp(w_i), where w_i =
     // KL(classes of i || classes of all) n_i/n. The sign of w_i follows the authors' code.
-    const std::vector<int64_t> next = schedule_.next();
+    const std::vector<int64_t> next = schedule_.next(round_of(world.iteration() + 1));
     std::vector<double> weights;
     std::vector<bool> receives;
     for (const int64_t i : workers().alive()) {
@@ -53,8 +53,13 @@ class FeGan final : public Algorithm {
   }
   void reset_workers(const std::vector<int64_t>& workers) override { schedule_.add_clients(workers); }
   Model eval_generators() const override { return gans_.average_generator(); }
+  int64_t min_iterations(int64_t turns) const override {
+    return gans_.iterations_of_rounds(schedule_.rounds_for(turns));
+  }
 
  private:
+  int64_t round_of(int64_t iteration) const { return (iteration - 1) / gans_.round_length() + 1; }
+
   BalancedSchedule schedule_;
   RoundGans gans_;
 };

@@ -21,6 +21,8 @@ class FlGan final : public Algorithm {
   }
   /// Returns the average of the last round, or the workers' generators if rounds are disabled.
   Model eval_generators() const override { return gans_.has_rounds() ? gans_.average_generator() : gans_.generators(); }
+  /// Every worker trains in every iteration, so one round is enough.
+  int64_t min_iterations(int64_t /*turns*/) const override { return gans_.iterations_of_rounds(1); }
 
  private:
   const bool weight_by_samples_;

@@ -20,6 +20,8 @@ class Gossip final : public Algorithm {
   }
   /// Returns all workers' generators; scores are averaged over them.
   Model eval_generators() const override { return gans_.generators(); }
+  /// Every worker trains in every iteration, so one round is enough.
+  int64_t min_iterations(int64_t /*turns*/) const override { return gans_.iterations_of_rounds(1); }
 
  private:
   const bool independent_;

@@ -60,6 +60,7 @@ class MdGan final : public Algorithm {
     if (swaps.due()) swaps.exchange(D);       // SWAP(), every E epochs
   }
   Model eval_generators() const override { return G; }
+  int64_t min_iterations(int64_t turns) const override { return swaps.min_iterations(turns); }
 
  private:
   /// Generates k batches, and returns X_n^(d) = X^((n + 1) mod k) and X_n^(g) = X^(n mod k) on each worker n, with

@@ -1,6 +1,8 @@
 // Asynchronous MD-GAN (Hardy et al. 2019, section VII.1): the server applies each feedback F_n as it arrives in
 // simulated time, without waiting for the other workers. The learning rate is divided by 1 + staleness, the number of
 // generator updates since the batches of F_n were generated (after Zhang et al. 2016).
+#include <cmath>
+
 #include "algorithms/multi_discriminator/swaps.h"
 
 namespace agon {
@@ -40,6 +42,11 @@ class MdGanAsync final : public Algorithm {
     start_turns({n}, /*version=*/i);
   }
   Model eval_generators() const override { return G; }
+  /// An iteration applies the feedback of one worker, and fast workers send theirs more often than the slowest.
+  int64_t min_iterations(int64_t count) const override {
+    const double spread = gan.links->options().spread;
+    return count * (1 + std::llround(static_cast<double>(gan.workers - 1) * std::ceil((1 + spread) / (1 - spread))));
+  }
   void reset_workers(const std::vector<int64_t>& workers) override {
     for (const int64_t n : workers) turn_of(n).version = kIdle;
   }

@@ -54,6 +54,8 @@ class Ren final : public Algorithm {
     world.broadcast(G, device_G, options.model_precision);
   }
   Model eval_generators() const override { return G; }
+  /// In the parallel schedule, an average reaches the generator only in the next round.
+  int64_t min_iterations(int64_t turns) const override { return schedule.rounds_for(turns) + (serial ? 0 : 1); }
 
  private:
   /// Runs n_d discriminator steps on each device against the last broadcast generator (Algorithm 1).
@@ -89,7 +91,7 @@ class Ren final : public Algorithm {
   const bool serial;
   const RenOptions& options = context().settings().get<RenOptions>();
   Gan gan{context()};
-  const Schedule schedule{context()};
+  Schedule schedule{context()};
   RobustAggregation aggregation{context(), gan.workers, "round"};
   const Model G = gan.add_generator(Place::kServer);                             // theta
   const Model D = gan.add_discriminator(Place::kServer);                         // phi

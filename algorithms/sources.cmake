@@ -44,6 +44,7 @@ set(AGON_CORE_SOURCES
     algorithms/core/run_schedule.cpp
     algorithms/core/shard_setup.cpp
     algorithms/core/teacher_trainer.cpp
+    algorithms/core/turn_floor.cpp
     algorithms/gan/aggregation.cpp
     algorithms/gan/gan.cpp
     algorithms/generator/generator.cpp
@@ -76,6 +77,8 @@ set(AGON_TRAIN_SOURCES
     algorithms/checkpoint/run_files.cpp
     algorithms/checkpoint/state_dict.cpp
     algorithms/conformance/conformance.cpp
+    algorithms/conformance/worker_data.cpp
+    algorithms/plan/coverage.cpp
     algorithms/plan/plan.cpp
     algorithms/presets/complete_settings.cpp
     algorithms/presets/presets.cpp
@@ -86,6 +89,7 @@ set(AGON_TRAIN_SOURCES
     algorithms/train/deadline.cpp
     algorithms/train/membership_manager.cpp
     algorithms/train/output_generator.cpp
+    algorithms/train/participation.cpp
     algorithms/train/progress_logger.cpp
     algorithms/train/provenance.cpp
     algorithms/train/run_evaluator.cpp

@@ -81,6 +81,12 @@ class Sites {
   const Dataset& local_dataset() const { return local_dataset_; }
   /// Returns each worker's indices into local_dataset(). The shards of remote workers are empty.
   const Partition& partition() const { return partition_; }
+  /// Returns these sites with other `samples` in place of local_dataset(), whose shape and labels they must have.
+  Sites with_samples(Dataset samples) const {
+    Sites result = *this;
+    result.local_dataset_ = std::move(samples);
+    return result;
+  }
 
  private:
   std::vector<DatasetMetadata> metadata_;

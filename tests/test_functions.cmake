@@ -50,7 +50,7 @@ endfunction()
 # Tests of threads, and of ranks that are simulated by threads, apply to the CPU only.
 set(only_on_cpu "*AnyNumberOfThreads*:*_threads:*_processes")
 # These are too slow without a GPU, or do not depend on the device.
-set(not_emulated "${only_on_cpu}:Learning.*:*_learning:*_faults:*_checkpoints:*_recipe:*DoesNotDepend*/many_images*")
+set(not_emulated "${only_on_cpu}:Learning.*:*_learning:*_faults:*_checkpoints:*/*_data:*_recipe:*DoesNotDepend*/many_images*")
 string(APPEND not_emulated ":Lipizzaner.EqualsCells*:Plan.*")
 
 # add_to_program(PROGRAM SOURCE) adds a file to a GoogleTest program, which it creates if necessary.

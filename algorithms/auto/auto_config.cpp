@@ -11,6 +11,7 @@
 #include "algorithms/core/make_gan_config.h"
 #include "algorithms/core/options.h"
 #include "algorithms/core/registry.h"
+#include "algorithms/plan/coverage.h"
 #include "algorithms/plan/plan.h"
 #include "algorithms/presets/resolve_settings.h"
 #include "engine/config/toml.h"
@@ -79,7 +80,7 @@ int64_t steps_per_turn(const Settings& settings) {
 }
 
 /// Returns the fewest iterations that give recognizable samples.
-int64_t min_iterations(const Settings& settings) {
+int64_t recognizable_iterations(const Settings& settings) {
   constexpr int64_t kMinSteps = 500;
   const int64_t steps = steps_per_turn(settings);
   return algorithm_of(settings).iterates_over_epochs ? 1 : (kMinSteps + steps - 1) / steps;
@@ -158,6 +159,16 @@ void choose_teacher_steps(Settings& settings, const Problem& problem, const Data
   settings.set_integer("teacher.steps", is_needless ? 0 : std::llround(std::clamp(steps, 1., kMaxTeacherSteps)));
 }
 
+/// Shortens the default length of a communication round, if the run would otherwise end before each worker has had its
+/// turns.
+void fit_rounds(Settings& settings, const DataShape& data) {
+  const char* const key = "algorithm.round_iterations";
+  if (!settings.has(key) || settings.is_set(key) || settings.integer(key) == 0) return;
+  const int64_t needed = min_iterations(settings, data, kBudgetTurns);
+  if (const int64_t iterations = iterations_of(settings); iterations < needed)
+    set_default(settings, key, std::max<int64_t>(1, settings.integer(key) * iterations / needed));
+}
+
 /// Throws unless automatic networks exist for the `problem`.
 void check_supported(const Settings& settings, const Problem& problem) {
   if (config_of(settings).gan.condition_channels > 0)
@@ -224,8 +235,9 @@ void auto_rules::spend_budget(Settings& settings, const Problem& problem) {
   if (startup_tflop + iteration_tflop > problem.tflop) {
     constexpr double kMinutesPerTflop = 0.3;  // on two CPU cores
     const double minutes = config_of(settings).run.minutes;
-    const double enough = std::max(std::ceil(10 * (startup_tflop + iteration_tflop * min_iterations(settings))) / 10,
-                                   default_tflop(data));
+    const double enough =
+        std::max(std::ceil(10 * (startup_tflop + iteration_tflop * recognizable_iterations(settings))) / 10,
+                 default_tflop(data));
     fail(ErrorCode::kUsage,
          "the budget is {:g} TFLOP, but one iteration takes {:.3g}; raise run.tflop to about {:g}, or --minutes to "
          "about {:g} ({})",
@@ -278,6 +290,7 @@ Settings auto_config(Settings settings, const DataShape& data, const Hardware& h
   if (hardware.gpu.compute_capability >= 80) set_default(settings, "run.precision", "tf32");
   if (config_of(settings).run.recipe == "auto") settings.set_text("run.recipe", select_recipe(settings, data));
   apply_recipe(settings, problem);
+  fit_rounds(settings, data);
   choose_intervals(settings, problem);
   return settings;
 }
@@ -313,10 +326,10 @@ std::vector<std::string> budget_warnings(const Settings& settings, const DataSha
         "the budget is {:g} TFLOP, but the automatic settings were measured only up to {:.0f} for such images, "
         "so look at the samples during the run",
         tflop, measured_tflop(data)));
-  if (const int64_t iterations = iterations_of(settings); iterations < min_iterations(settings))
+  if (const int64_t iterations = iterations_of(settings); iterations < recognizable_iterations(settings))
     warnings.push_back(fmt::format(
         "{} iterations are too few for recognizable samples, which take at least {}; raise --minutes or run.tflop",
-        iterations, min_iterations(settings)));
+        iterations, recognizable_iterations(settings)));
   warn_of_length(settings, data, warnings);
   if (data.count < kMinImages)
     warnings.push_back(fmt::format(

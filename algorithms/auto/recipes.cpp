@@ -249,7 +249,8 @@ void apply_tuned_settings(Settings& settings, const Problem& problem, bool with_
 /// traffic allows, because the networks forget the other sites' data during a long turn.
 void choose_turn_length(Settings& settings, const Problem& problem) {
   if (!algorithm_of(settings).takes_turns) return;
-  constexpr double kMinTurns = 100;
+  // With 8 turns for each worker, a TurnFloor takes at most half of them from the larger sites.
+  const double min_turns = std::max(100., 8. * static_cast<double>(config_of(settings).world.workers));
   // The traffic allowed: 18 MB per TFLOP. Sending them takes 3 seconds at 50 Mbit/s, while computing the TFLOP takes 20
   // to 40 seconds on a CPU core.
   constexpr double kBytesPerFlop = 18e-6;
@@ -262,7 +263,7 @@ void choose_turn_length(Settings& settings, const Problem& problem) {
       static_cast<double>(2 * (gan.generator.network->parameters() + gan.discriminator->parameters()) *
                           settings.integer("algorithm.model_bits") / 8);
   const double steps =
-      std::min(bytes_per_turn / (kBytesPerFlop * flops_per_step), problem.tflop * 1e12 / flops_per_step / kMinTurns);
+      std::min(bytes_per_turn / (kBytesPerFlop * flops_per_step), problem.tflop * 1e12 / flops_per_step / min_turns);
   set_default(settings, "algorithm.local_steps", std::clamp<int64_t>(std::llround(steps), 1, kMaxSteps));
   if (steps <= kMaxSteps) return;
   // A turn cannot have that many steps, so each step gets a larger batch instead.

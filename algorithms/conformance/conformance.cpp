@@ -6,11 +6,13 @@
 #include <map>
 #include <nlohmann/json.hpp>
 
+#include "algorithms/conformance/worker_data.h"
 #include "algorithms/core/options.h"
 #include "algorithms/core/registry.h"
 #include "algorithms/plan/plan.h"
 #include "algorithms/presets/complete_settings.h"
 #include "algorithms/train/trainer.h"
+#include "datasets/sites.h"
 #include "datasets/synthetic/synthetic.h"
 #include "engine/checkpoint/checkpoint_files.h"
 #include "engine/comm/threads.h"
@@ -353,6 +355,23 @@ std::string check_faults(const Assignments& overrides) {
   return check_failing_worker(settings, data_of(settings));
 }
 
+/// Runs check_worker_data() at sites, the last of which has under 1% of the samples.
+std::string check_data(const Assignments& overrides) {
+  Settings settings = small_run(kSmallRing, overrides, short_periods(small_run(kSmallRing, overrides)));
+  const int64_t workers = config_of(settings).world.workers;
+  std::vector<Site> sites;
+  for (int64_t n = 0; n < workers; ++n) {
+    const int64_t count = n > 0 && n == workers - 1 ? 8 : 300;
+    const auto seed = static_cast<uint64_t>(n + 1);
+    sites.push_back(make_site(fmt::format("site-{}", n),
+                              {synthesize("ring", {.count = count, .test_count = 100, .seed = seed}).train}));
+  }
+  const DataSource scored = data_of(settings);
+  const DataSource data = sites_data_source(std::move(sites), &scored);
+  settings.set_integer("run.iterations", period_of(settings, data) + 2);
+  return check_worker_data(settings, data);
+}
+
 /// Checks a run with the features that the preset `auto` uses: a lazy penalty, EMA, learning rate schedules, a frozen
 /// backbone and a teacher. Returns "" or an error message.
 std::string check_recipe(const Assignments& overrides) {
@@ -496,6 +515,7 @@ const std::vector<ConformanceCheck>& conformance_checks() {
        check_checkpoints},
       {"faults", "the plan, processes and checkpoints checks pass when a worker fails and rejoins", check_faults,
        check_failing_worker},
+      {"data", "the data of each worker change the result", check_data, check_worker_data},
       {"recipe", "penalties, EMA, schedules, a frozen backbone and a teacher work, on any processes and after resuming",
        check_recipe},
       {"deadline", "the learning rates follow a schedule that a deadline has shortened", check_deadline},

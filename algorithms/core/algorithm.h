@@ -71,6 +71,11 @@ class Algorithm {
   /// Returns the weights of the teacher in the server's process. They are empty elsewhere, and without a teacher.
   GeneratorWeights teacher_weights() const;
 
+  /// Returns the number of iterations after which every worker has had `turns` turns whose training has reached the
+  /// result. Override it if an iteration uses only some workers, or if they send only now and then. A run at sites, or
+  /// with a budget, is refused if it is shorter, and a deadline does not cut a run below one turn.
+  virtual int64_t min_iterations([[maybe_unused]] int64_t turns) const { return 1; }
+
   /// Returns mixtures of eval_generators(). If there are any, they are evaluated and ranked instead of the generators.
   virtual std::vector<GeneratorMixture> mixtures() const { return {}; }
   /// Returns the metrics of each alive cell, if the workers form a coevolutionary grid. Collective.

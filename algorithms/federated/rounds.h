@@ -1,5 +1,6 @@
 #pragma once
 
+#include <algorithm>
 #include <optional>
 
 #include "algorithms/core/options.h"
@@ -70,6 +71,10 @@ class RoundGans {
   const Model& discriminators() const { return stored_ ? stored_->discriminators : D_; }
   /// Returns whether models are ever mixed.
   bool has_rounds() const { return round_length_ > 0; }
+  /// Returns K, the iterations of a round, or 0 without rounds.
+  int64_t round_length() const { return round_length_; }
+  /// Returns the iterations of this many `rounds`; 1 without rounds.
+  int64_t iterations_of_rounds(int64_t rounds) const { return std::max<int64_t>(1, rounds * round_length_); }
 
  private:
   /// Calls `mix` with the generators and then the discriminators, and resets their optimizers if the settings say so.

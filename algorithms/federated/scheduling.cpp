@@ -43,7 +43,7 @@ std::vector<int64_t> select_clients(ScheduleKind kind, double fraction, int64_t 
   return chosen;
 }
 
-Schedule::Schedule(const TrainContext& context)
+Schedule::Schedule(TrainContext& context)
     : kind_(context.settings().get<ScheduleOptions>().kind),
       fraction_(context.settings().get<ScheduleOptions>().client_fraction),
       links_(*context.gan().links) {
@@ -55,13 +55,19 @@ Schedule::Schedule(const TrainContext& context)
   if (kind_ == ScheduleKind::kBestChannels && !links_.cell())
     fail(ErrorCode::kUsage,
          "algorithm.schedule is \"best-channels\", but all wired links have the same rate; set sim.kind to \"cell\"");
+  const bool has_sites = !context.gan().count_scales.empty();
+  if (has_sites) floor_.emplace(context, selected_count(fraction_, context.gan().workers));
 }
 
-std::vector<int64_t> Schedule::clients(World& world) const {
+std::vector<int64_t> Schedule::clients(World& world) {
   std::vector<int64_t> list = select_clients(kind_, fraction_, world.iteration(), world.membership().alive(), links_);
+  if (floor_) list = floor_->take_turns(world.iteration(), std::move(list));
+  std::ranges::sort(list);
   if (list != world.membership().alive()) world.trace().mark_change_at(world.iteration() + 1);
   return list;
 }
+
+int64_t Schedule::rounds_for(int64_t turns) const { return floor_ ? floor_->rounds_for(turns) : 1; }
 
 std::vector<int64_t> balanced_sample(double fraction, const std::vector<int64_t>& alive,
                                      const std::vector<std::vector<int64_t>>& class_counts,
@@ -94,7 +100,10 @@ std::vector<int64_t> balanced_sample(double fraction, const std::vector<int64_t>
 }
 
 BalancedSchedule::BalancedSchedule(TrainContext& context, double fraction)
-    : context_(context), fraction_(fraction), turns_(static_cast<size_t>(context.gan().workers)) {
+    : context_(context),
+      fraction_(fraction),
+      floor_(context, selected_count(fraction, context.gan().workers)),
+      turns_(static_cast<size_t>(context.gan().workers)) {
   context.state().add_per_worker("turns", turns_);
   context.state().add(
       "devices", [this] { return nlohmann::json(clients_); },
@@ -102,7 +111,7 @@ BalancedSchedule::BalancedSchedule(TrainContext& context, double fraction)
         clients_ = saved.worker_ids(context_.gan().workers);
         std::ranges::sort(clients_);
       });
-  begin(next());
+  begin(next(1));
 }
 
 const std::vector<int64_t>& BalancedSchedule::clients() {
@@ -110,9 +119,12 @@ const std::vector<int64_t>& BalancedSchedule::clients() {
   return clients_;
 }
 
-std::vector<int64_t> BalancedSchedule::next() const {
+std::vector<int64_t> BalancedSchedule::next(int64_t round) {
   std::vector<int64_t> turns = turns_;
-  return balanced_sample(fraction_, context_.membership().alive(), context_.shards().class_counts(), turns);
+  std::vector<int64_t> chosen = floor_.take_turns(
+      round, balanced_sample(fraction_, context_.membership().alive(), context_.shards().class_counts(), turns));
+  std::ranges::sort(chosen);
+  return chosen;
 }
 
 void BalancedSchedule::add_clients(const std::vector<int64_t>& clients) {

@@ -1,9 +1,11 @@
 #pragma once
 
+#include <optional>
 #include <string>
 #include <vector>
 
 #include "algorithms/core/context.h"
+#include "algorithms/core/turn_floor.h"
 
 namespace agon {
 
@@ -37,19 +39,23 @@ struct ScheduleOptions {
                                        "Fraction of the workers that algorithm.schedule selects in each round.");
 };
 
-/// Selects the workers of each round.
+/// Selects the workers of each round. Sites get a TurnFloor. The workers of a partitioned dataset get none, so that the
+/// paper's experiment on leaving out the weak channels can be repeated.
 class Schedule {
  public:
   /// Reads the keys. Throws Error(kUsage) if they contradict each other or sim.kind.
-  explicit Schedule(const TrainContext& context);
+  explicit Schedule(TrainContext& context);
 
   /// Returns the workers selected for the current iteration, in ascending order.
-  std::vector<int64_t> clients(World& world) const;
+  std::vector<int64_t> clients(World& world);
+  /// Returns the number of rounds after which every site has had `turns` turns.
+  int64_t rounds_for(int64_t turns) const;
 
  private:
   const ScheduleKind kind_;
   const double fraction_;
   const LinkSimulator& links_;
+  std::optional<TurnFloor> floor_;
 };
 
 /// Returns `fraction` of `alive` in ascending order, picked greedily so that all classes are trained on equally
@@ -59,15 +65,18 @@ std::vector<int64_t> balanced_sample(double fraction, const std::vector<int64_t>
                                      const std::vector<std::vector<int64_t>>& class_counts,
                                      std::vector<int64_t>& turns);
 
-/// Tracks balanced sampling of a fraction of the workers across rounds.
+/// Tracks balanced sampling of a fraction of the workers across rounds, with a TurnFloor: balance alone would never
+/// pick a worker whose classes the others have too, if those also have a rarer one.
 class BalancedSchedule {
  public:
   /// Registers its state and begins the first round.
   BalancedSchedule(TrainContext& context, double fraction);
   /// Returns the workers of the current round that are still alive.
   const std::vector<int64_t>& clients();
-  /// Returns the workers for the next round, without beginning it.
-  std::vector<int64_t> next() const;
+  /// Chooses the workers for `round` (from 1), in ascending order, without beginning it.
+  std::vector<int64_t> next(int64_t round);
+  /// Returns the number of rounds after which every worker has had `turns` turns.
+  int64_t rounds_for(int64_t turns) const { return floor_.rounds_for(turns); }
   /// Begins a round with `clients`.
   void begin(std::vector<int64_t> clients);
   /// Raises the turn counts of newly joined `clients` to the minimum of the others, so that they do not catch up on
@@ -77,6 +86,7 @@ class BalancedSchedule {
  private:
   TrainContext& context_;
   const double fraction_;
+  TurnFloor floor_;
   std::vector<int64_t> turns_;    // [N] rounds trained
   std::vector<int64_t> clients_;  // of the current round
 };

@@ -19,6 +19,12 @@ class Teacher;
 /// Writes the condition [H, W, channels] of sample number `index`, on the host.
 using ConditionSource = std::function<void(int64_t index, float* condition)>;
 
+/// Counts the part of a run's training data that has reached its generator.
+struct TrainedPart {
+  int64_t images = 0;
+  int64_t sites = 0;  ///< 0 if one dataset was partitioned
+};
+
 /// Describes a trained generator apart from its weights: its network, and what sampling and saving need beyond that.
 struct SamplingSpec : GeneratorSpec {
   SampleUnits units = {};           ///< units of the float training data; empty for images
@@ -29,6 +35,7 @@ struct SamplingSpec : GeneratorSpec {
   int64_t iterations_planned = 0;   ///< iterations planned, if the run is unfinished; otherwise 0
   int64_t cut_from = 0;  ///< the iterations that were planned first, if a deadline has cut most of them; otherwise 0
   int64_t cut_to = 0;    ///< the iterations that the deadline has left
+  std::optional<TrainedPart> trained_part = {};  ///< set if only a part of the data in `provenance` has reached it
 };
 
 /// Holds one generator of a mixture.
@@ -85,6 +92,11 @@ class Generator {
   int64_t members() const { return std::ssize(mixture_); }
   /// Replaces SamplingSpec::provenance, which save() and save_onnx() store as the metadata entry "provenance".
   void set_provenance(std::string json) { spec_.provenance = std::move(json); }
+  /// Replaces SamplingSpec::trained_part and GeneratorSpec::class_frequencies.
+  void set_trained_on(std::optional<TrainedPart> part, std::vector<double> class_frequencies) {
+    spec_.trained_part = part;
+    spec_.class_frequencies = std::move(class_frequencies);
+  }
   /// Records how far training had got, if fewer iterations are `done` than `planned`.
   void set_progress(int64_t done, int64_t planned) {
     spec_.iterations_done = done < planned ? done : 0;

@@ -99,6 +99,9 @@ SamplingSpec read_sampling_spec(const SafetensorsFile& file, int64_t chunk_value
     spec.cut_from = metadata_integer(file, "cut_from", 1, INT64_MAX);
     spec.cut_to = metadata_integer(file, "cut_to", 0, spec.cut_from);
   }
+  if (!file.metadata("trained_images").empty())
+    spec.trained_part = {metadata_integer(file, "trained_images", 0, INT64_MAX),
+                         metadata_integer(file, "trained_sites", 0, INT64_MAX)};
   spec.class_frequencies = read_relative_weights(file, "class_frequencies");
   if (!spec.class_frequencies.empty() && std::ssize(spec.class_frequencies) != spec.classes)
     fail(ErrorCode::kData, "{}: expected {} class_frequencies, found {}", path, spec.classes,
@@ -196,6 +199,8 @@ void Generator::save(const std::string& path) const {
                      {"iterations_planned", std::to_string(spec_.iterations_planned)}});
   if (spec_.cut_from > 0)
     metadata.insert({{"cut_from", std::to_string(spec_.cut_from)}, {"cut_to", std::to_string(spec_.cut_to)}});
+  if (const std::optional<TrainedPart>& part = spec_.trained_part)
+    metadata.insert({{"trained_images", std::to_string(part->images)}, {"trained_sites", std::to_string(part->sites)}});
   if (spec_.has_teacher) metadata["teacher"] = kTeacherFile;
   if (!spec_.class_frequencies.empty()) metadata["class_frequencies"] = json_text(spec_.class_frequencies);
   if (spec_.condition_channels > 0)  // Points have no height and width yet; insert() keeps those of images.

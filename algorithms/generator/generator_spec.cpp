@@ -13,6 +13,21 @@ bool GeneratorSpec::has_foreground_classes() const {
          std::ranges::all_of(class_names, is_foreground_class);
 }
 
+std::vector<int32_t> GeneratorSpec::learned_labels() const {
+  if (classes == 0) return {0};
+  std::vector<int32_t> labels;
+  for (int32_t y = 0; y < classes; ++y)
+    if (has_learned(y)) labels.push_back(y);
+  return labels;
+}
+
+std::vector<int32_t> GeneratorSpec::cycled_labels(int64_t count) const {
+  const std::vector<int32_t> learned = learned_labels();
+  std::vector<int32_t> labels(count);
+  for (size_t i = 0; i < labels.size(); ++i) labels[i] = learned[i % learned.size()];
+  return labels;
+}
+
 std::vector<int32_t> GeneratorSpec::typical_labels(int64_t count) const {
   if (classes == 0) return std::vector<int32_t>(count);
   const double max_frequency = class_frequencies.empty() ? 1 : std::ranges::max(class_frequencies);

@@ -35,6 +35,12 @@ struct GeneratorSpec {
   int64_t generated_mask_channels() const { return has_teacher ? 0 : annotations.mask_channels(); }
   /// Returns true if the classes are those that label_by_foreground() derives from masks.
   bool has_foreground_classes() const;
+  /// Returns whether the generator has seen training images of class `label`. It cannot draw the other classes.
+  bool has_learned(int64_t label) const { return class_frequencies.empty() || class_frequencies[label] > 0; }
+  /// Returns the labels for which has_learned() holds, in ascending order; {0} if the generator is unconditional.
+  std::vector<int32_t> learned_labels() const;
+  /// Returns `count` labels that take learned_labels() in turn.
+  std::vector<int32_t> cycled_labels(int64_t count) const;
   /// Returns `count` labels, interleaved so that every prefix has about the class distribution `class_frequencies`.
   std::vector<int32_t> typical_labels(int64_t count) const;
   /// Returns the shape of the tensor that the network is conditioned on, if there is one.

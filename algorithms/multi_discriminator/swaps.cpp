@@ -3,6 +3,7 @@
 #include <algorithm>
 
 #include "algorithms/core/options.h"
+#include "algorithms/core/turn_floor.h"
 #include "engine/nn/graph/batched_model.h"
 
 namespace agon {
@@ -38,14 +39,26 @@ Swaps::Swaps(TrainContext& context, int64_t discriminators)
   if (discriminators > 0) context.state().fix_models(discriminators_);
   if (discriminators_ == context.gan().workers) return;
   max_local_ = std::min(discriminators_, std::ssize(context.membership().local_workers()));
+  floor_ = std::make_shared<TurnFloor>(context, discriminators_);
   context.world().set_owners(sample_owners(discriminators_));
 }
 
-std::vector<int64_t> Swaps::sample_owners(int64_t count) const {
+std::vector<int64_t> Swaps::sample_owners(int64_t count) {
   std::vector<int64_t> order = context_.membership().alive();
   context_.rng().shared_random(RandomStream::kMixing).shuffle(order);
   order.resize(std::min(count, std::ssize(order)));
-  return order;
+  const int64_t swaps = period_ > 0 ? context_.world().iteration() / period_ : 0;
+  return floor_->take_turns(swaps + 1, std::move(order));
+}
+
+int64_t Swaps::min_iterations(int64_t turns) const {
+  const int64_t swaps = floor_ ? floor_->rounds_for(turns) - 1 : 0;
+  if (swaps > 0 && period_ == 0)
+    fail(ErrorCode::kUsage,
+         "algorithm.swap_epochs is 0, so only {} of the {} workers would ever hold a discriminator; pass --set "
+         "algorithm.swap_epochs=every-iteration",
+         discriminators_, context_.gan().workers);
+  return swaps * period_ + 1;
 }
 
 bool Swaps::due(int64_t iterations_per_step) const {

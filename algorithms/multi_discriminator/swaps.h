@@ -1,10 +1,13 @@
 #pragma once
 
+#include <memory>
 #include <vector>
 
 #include "algorithms/gan/gan.h"
 
 namespace agon {
+
+class TurnFloor;
 
 namespace detail {
 
@@ -38,7 +41,8 @@ struct SwapOptions {
 };
 
 /// Moves discriminators between workers: SWAP() in Algorithm 1 of Hardy et al. 2019. If there are fewer
-/// discriminators than workers, each swap moves them to a random subset of the workers.
+/// discriminators than workers, each swap moves them to a random subset of the workers, but leaves no worker waiting
+/// for long.
 class Swaps {
  public:
   /// Reads SwapOptions and, with fewer `discriminators` than workers (0: one each), picks their initial owners. Throws
@@ -55,16 +59,20 @@ class Swaps {
   bool due(int64_t iterations_per_step = 1) const;
   /// Sends every discriminator to its next owner. Collective.
   void exchange(const Model& D);
+  /// Returns the iterations after which every worker has held a discriminator `turns` times. Throws Error(kUsage) if
+  /// some never will.
+  int64_t min_iterations(int64_t turns) const;
 
  private:
-  /// Returns `count` random alive workers.
-  std::vector<int64_t> sample_owners(int64_t count) const;
+  /// Returns `count` random alive workers, who hold the discriminators until the next swap.
+  std::vector<int64_t> sample_owners(int64_t count);
 
   TrainContext& context_;
   const SwapOptions& options_;
   int64_t period_;  // iterations; 0: never
   int64_t discriminators_;
   int64_t max_local_ = 0;
+  std::shared_ptr<TurnFloor> floor_;  // only with fewer discriminators than workers
 };
 
 }  // namespace agon

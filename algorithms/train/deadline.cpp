@@ -5,7 +5,7 @@
 
 namespace agon {
 
-int64_t Deadline::update(RunSchedule& schedule, int64_t iteration, double elapsed, double training) {
+int64_t Deadline::update(RunSchedule& schedule, int64_t iteration, double elapsed, double training, int64_t shortest) {
   // All four are fractions of the time budget.
   constexpr double kWindow = 0.03;     // length of a window in which the speed is measured
   constexpr double kWarmup = 0.15;     // time before the schedule may first change
@@ -36,8 +36,8 @@ int64_t Deadline::update(RunSchedule& schedule, int64_t iteration, double elapse
   const bool is_warmed_up = elapsed > (has_two_windows ? kWarmup : 0.5) * budget_;
   const bool misses_budget = std::abs(predicted_end - budget_) > kSlack * budget_;
   if (longest > iteration && is_warmed_up && misses_budget) {
-    const int64_t last =
-        std::clamp<int64_t>(iteration + std::llround((budget_ - elapsed) / step_seconds), iteration + 1, longest);
+    const int64_t affordable = iteration + std::llround((budget_ - elapsed) / step_seconds);
+    const int64_t last = std::clamp(std::max(affordable, shortest), iteration + 1, longest);
     if (last != schedule.last()) schedule.end_at(iteration, last);
   }
   return iteration + std::llround(std::clamp(kInterval * budget_ / step_seconds, 1.0, window_steps));

@@ -15,7 +15,8 @@ class Deadline {
   /// Adapts `schedule` after `iteration`, and returns the iteration after which to call again.
   ///   elapsed   seconds of the budget that are spent
   ///   training  the same without the time of evaluations, samples and checkpoints
-  int64_t update(RunSchedule& schedule, int64_t iteration, double elapsed, double training);
+  ///   shortest  the iterations that the run keeps even if it then overruns its budget
+  int64_t update(RunSchedule& schedule, int64_t iteration, double elapsed, double training, int64_t shortest = 1);
 
  private:
   struct Mark {

@@ -43,8 +43,10 @@ struct Summary {
   int64_t workers = 0;               ///< N, including workers that have failed.
   std::map<std::string, int64_t> parameters;  ///< See parameter_counts().
   CommStats comm_stats;                       ///< Bytes, messages and FLOPs of all participants.
-  /// Iteration of the workers' first exchange if it is still to come; 0 if it has happened or never will.
-  int64_t first_exchange = 0;
+  std::vector<int64_t> worker_steps;  ///< [N] optimizer steps of each worker, of the network that took the most.
+  std::map<std::string, int64_t> site_steps;          ///< The sum of worker_steps for each site; empty without sites.
+  std::vector<int64_t> left_out;                      ///< The workers whose data have not reached the result.
+  int64_t min_iterations = 1;                         ///< Algorithm::min_iterations() for one turn.
   std::optional<Scores> scores;                       ///< Latest evaluation by this process.
   std::shared_ptr<const nlohmann::json> scores_json;  ///< Latest evaluation, even if it preceded a resume.
   std::shared_ptr<const nlohmann::json>
@@ -64,7 +66,7 @@ struct Summary {
 namespace detail {
 
 /// Returns a summary with the fields that follow from the context and the first generator's weights. Wall times,
-/// scores and events are left for the caller to fill in.
+/// scores, events and the workers' participation are left for the caller to fill in.
 Summary summarize(TrainContext& context, const GeneratorWeights& generator);
 
 }  // namespace detail

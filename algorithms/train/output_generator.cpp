@@ -4,6 +4,7 @@
 #include <utility>
 
 #include "algorithms/core/make_gan_config.h"
+#include "algorithms/train/participation.h"
 #include "algorithms/train/provenance.h"
 #include "datasets/float_samples.h"
 #include "datasets/sites.h"
@@ -94,7 +95,7 @@ void OutputGenerator::broadcast(std::vector<MixtureComponent>& components) {
 Generator& OutputGenerator::load(std::vector<MixtureComponent> components) {
   if (!context_.world().is_server()) model_.emplace(context_.device(), spec());
   model_->set(std::move(components));
-  model_->set_provenance(provenance());
+  describe_data(*model_);
   model_->set_progress(0, 0);
   model_->set_deadline_cut(0, 0);
   model_->set_teacher(teacher());
@@ -105,6 +106,11 @@ std::shared_ptr<Teacher> OutputGenerator::teacher() const {
   if (!context_.gan().teacher) return nullptr;
   return std::make_shared<Teacher>(context_.device(), context_.gan().teacher->task,
                                    context_.world().is_server() ? algorithm_.teacher_weights() : received_teacher_);
+}
+
+void OutputGenerator::describe_data(Generator& generator) const {
+  generator.set_provenance(provenance());
+  record_participation(context_, algorithm_, data_, generator);
 }
 
 std::string OutputGenerator::provenance() const {

@@ -37,7 +37,9 @@ class OutputGenerator {
   Generator& load(std::vector<MixtureComponent> components);
   /// Returns the current teacher, or null if the run has none. Rank 0 only, or after broadcast().
   std::shared_ptr<Teacher> teacher() const;
-  /// Returns SamplingSpec::provenance for the current iteration. load() gives it to the model.
+  /// Gives `generator` the provenance(), and the part of the data that has reached it so far. load() does so too.
+  void describe_data(Generator& generator) const;
+  /// Returns SamplingSpec::provenance, which does not change during a run.
   std::string provenance() const;
   /// Returns the inference model with the weights that were last loaded. Rank 0 only.
   Generator& model() { return *model_; }

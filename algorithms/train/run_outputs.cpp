@@ -75,7 +75,7 @@ class GanOutputs final : public RunOutputs {
       generator.set(std::move(mixture));
       generator.set_teacher(output_.teacher());
     }
-    generator.set_provenance(output_.provenance());
+    output_.describe_data(generator);
     record_progress(generator, context_.world().iteration());
     return generator;
   }

@@ -117,9 +117,7 @@ void SampleWriter::write_cell(int64_t cell, Generator& generator) {
 }
 
 std::vector<float> SampleWriter::sample_points(Generator& generator, int64_t count) const {
-  const int64_t classes = context_.gan().generator.classes;
-  std::vector<int32_t> labels(count, 0);
-  for (int64_t i = 0; classes > 0 && i < count; ++i) labels[i] = static_cast<int32_t>(i % classes);
+  const std::vector<int32_t> labels = context_.gan().generator.cycled_labels(count);
   return plane_coordinates(generate_floats(generator, labels, context_.gan().seed), count);
 }
 
@@ -136,11 +134,11 @@ SampleWriter::Grid SampleWriter::sample_grid(Generator& generator, int64_t side)
     const auto [channels, height, width] = plot_shape(shape.channels, shape.height, shape.width);
     shape = {height, width, channels};
   }
-  const auto [rows, columns] = preview_layout(shape, spec.classes, side);
+  const std::vector<int32_t> classes = context_.gan().generator.learned_labels();  // the same in all grids of a run
+  const auto [rows, columns] = preview_layout(shape, spec.classes > 0 ? std::ssize(classes) : 0, side);
   if (rows * columns == 0) return {};  // Not even one image fits.
   std::vector<int32_t> labels;
-  for (int64_t i = 0; i < rows * columns; ++i)
-    labels.push_back(spec.classes > 0 ? static_cast<int32_t>(i / columns) : 0);
+  for (int64_t i = 0; i < rows * columns; ++i) labels.push_back(spec.classes > 0 ? classes[i / columns] : 0);
   std::vector<int32_t> indices(labels.size());
   std::iota(indices.begin(), indices.end(), 0);
   const uint64_t seed = context_.gan().seed;

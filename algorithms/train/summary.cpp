@@ -23,6 +23,7 @@ nlohmann::json Summary::to_json() const {
                          {"iterations_per_second", iterations_per_second},
                          {"seconds_simulated", seconds_simulated},
                          {"workers", workers},
+                         {"worker_steps", worker_steps},
                          {"parameters", parameters},
                          {"flops", flops_json(comm_stats, iterations)},
                          {"traffic", comm_stats.to_json()},
@@ -33,6 +34,9 @@ nlohmann::json Summary::to_json() const {
                          {"transport", transport},
                          {"events", agon::to_json(events)},
                          {"interrupted", interrupted}};
+  if (!site_steps.empty()) json["site_steps"] = site_steps;
+  if (!comm_stats.has_all_steps()) json["steps_are_partial"] = true;
+  if (!left_out.empty()) json["workers_left_out"] = left_out;
   if (best) json["best"] = *best;
   if (!collapse.empty()) json.update({{"collapse", collapse}, {"has_degraded", has_degraded}});
   return with_format(FileKind::kRunSummary, std::move(json));
@@ -65,9 +69,6 @@ Summary detail::summarize(TrainContext& context, const GeneratorWeights& generat
   summary.workers = gan.workers;
   summary.parameters = parameter_counts(context);
   summary.comm_stats = context.world().comm_stats();
-  // If several workers have sent nothing so far, their first periodic exchange is still to come.
-  if (summary.comm_stats.busiest_worker_bytes() == 0 && context.membership().size() > 1)
-    summary.first_exchange = context.trace().longest_period();
   summary.weights_hash = weights_hash(generator);
   summary.device = fmt::format("{}: {}", context.device()->name(), context.device()->description());
   summary.transport = context.world().transport().name();

@@ -14,6 +14,7 @@
 #include "algorithms/train/choose_settings.h"
 #include "algorithms/train/deadline.h"
 #include "algorithms/train/membership_manager.h"
+#include "algorithms/train/participation.h"
 #include "algorithms/train/progress_logger.h"
 #include "algorithms/train/run_outputs.h"
 #include "algorithms/train/stopwatch.h"
@@ -55,10 +56,6 @@ struct Trainer::Impl {
         progress(context, *algorithm, observers) {
     context.schedule() = RunSchedule(iterations_of(settings), run.rescheduled);
     if (data.test && !data.sites) check_alike(data.train, data.train.name(), *data.test, data.test->name());
-    if (!rolls_back && processes().rank() == 0 && !context.gan().is_program && shape_of(data).conditions)
-      log_warning(
-          "warning: the data's conditions are not used, and the generator learns the images alone; to translate "
-          "between them, start from tools/examples/networks/pix2pix.toml");
     // Run the self-check once for each network.
     std::set<const Network*> checked;
     for (const auto& [name, model] : context.state().models())
@@ -156,7 +153,8 @@ struct Trainer::Impl {
     RunSchedule& schedule = context.schedule();
     const std::string changes_before = schedule.text();
     for (Stopwatch* watch : {&elapsed_time, &training_time}) watch->start();  // Brings seconds() up to date.
-    deadline_check = deadline.update(schedule, iteration(), elapsed_time.seconds(), training_time.seconds());
+    deadline_check = deadline.update(schedule, iteration(), elapsed_time.seconds(), training_time.seconds(),
+                                     algorithm->min_iterations(/*turns=*/1));
     deadline_check = std::min(deadline_check, schedule.last());
     // Fix the end once it is reached, so that a resumed or repeated run is not lengthened.
     if (iteration() == schedule.last() && schedule.longest_after(iteration()) > 0)
@@ -301,6 +299,7 @@ struct Trainer::Impl {
     if (seconds > 0) result.summary.iterations_per_second = static_cast<double>(iteration() - rejoined_at) / seconds;
     membership.report_incidents();
     result.summary.events = membership.events();
+    add_participation(context, *algorithm, data, result.summary);
     return result;
   }
 

@@ -101,7 +101,21 @@ void StateRegistry::add_per_worker(const std::string& name, std::vector<int64_t>
 
 void StateRegistry::add(const std::string& name, std::function<nlohmann::json()> save,
                         std::function<void(const UntrustedJson&)> restore) {
-  if (!values_.try_emplace(name, Value{std::move(save), std::move(restore)}).second)
+  add_value(name, {std::move(save),
+                   [name, restore = std::move(restore)](const UntrustedJson& values) { restore(values.at(name)); }});
+}
+
+void StateRegistry::add_optional(const std::string& name, std::function<nlohmann::json()> save,
+                                 std::function<void(const UntrustedJson*)> restore) {
+  add_value(name, {std::move(save), [name, restore = std::move(restore)](const UntrustedJson& values) {
+                     if (!values.contains(name) || values.at(name).unchecked().is_null()) return restore(nullptr);
+                     const UntrustedJson saved = values.at(name);
+                     restore(&saved);
+                   }});
+}
+
+void StateRegistry::add_value(const std::string& name, Value value) {
+  if (!values_.try_emplace(name, std::move(value)).second)
     fail(ErrorCode::kUsage, "two state values are registered as \"{}\"; rename one of them", name);
 }
 
@@ -142,7 +156,7 @@ nlohmann::json StateRegistry::values() const {
 }
 
 void StateRegistry::restore(const UntrustedJson& values) {
-  for (const auto& [name, value] : values_) value.restore(values.at(name));
+  for (const auto& [name, value] : values_) value.restore(values);
   realign_rows(world_.membership().local_workers());
 }
 

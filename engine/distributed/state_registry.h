@@ -75,6 +75,9 @@ class StateRegistry {
   /// Registers host state with custom serialization.
   void add(const std::string& name, std::function<nlohmann::json()> save,
            std::function<void(const UntrustedJson&)> restore);
+  /// Registers host state that a checkpoint may lack. `restore` gets null then, and also if `save` has returned null.
+  void add_optional(const std::string& name, std::function<nlohmann::json()> save,
+                    std::function<void(const UntrustedJson*)> restore);
   /// Returns the sums of the metric with this name and place. Registers the metric if it does not exist yet.
   MetricSums& add_metric(const std::string& name, Place place);
 
@@ -134,12 +137,14 @@ class StateRegistry {
   struct Entry;
   struct Value {
     std::function<nlohmann::json()> save;
-    std::function<void(const UntrustedJson&)> restore;
+    std::function<void(const UntrustedJson& values)> restore;  ///< takes its entry from the result of values()
   };
   struct Sums {
     std::vector<float> values;  ///< a sum for each worker that holds a model, or the server's sum
     int64_t passes;             ///< number of terms in all of `values`
   };
+  /// Adds `value` to values_. Throws Error(kUsage) if the name is taken.
+  void add_value(const std::string& name, Value value);
   /// Returns the device sums of `metric` since the last flush, gathered from all ranks. Collective.
   Sums sums_of(const MetricSums& metric) const;
   /// Writes this rank's part of a result of sums_of() back to the device sums of `metric`.

@@ -37,6 +37,14 @@ void CommStats::record(const Transfer& transfer) {
   entries_[{transfer.kind, transfer.to}].received += traffic;
 }
 
+void CommStats::record(const ComputeEvent& event) {
+  for (const int64_t participant : *event.participants) {
+    Work& work = work_[{event.network, participant}];
+    work.flops += event.flops;
+    work.steps += static_cast<double>(event.steps);
+  }
+}
+
 void CommStats::add(const CommStats& other, int64_t times) {
   for (const auto& [key, counters] : other.entries_) {
     Counters& sum = entries_[key];
@@ -47,7 +55,10 @@ void CommStats::add(const CommStats& other, int64_t times) {
 }
 
 void CommStats::add_flops(const CommStats& other, double times) {
-  for (const auto& [key, flops] : other.flops_) flops_[key] += flops * times;
+  for (const auto& [key, work] : other.work_) {
+    work_[key].flops += work.flops * times;
+    work_[key].steps += work.steps * times;
+  }
 }
 
 Traffic CommStats::total(MessageKind kind) const {
@@ -81,24 +92,29 @@ int64_t CommStats::busiest_worker_bytes() const {
 
 double CommStats::flops() const {
   double sum = 0;
-  for (const auto& [key, flops] : flops_) sum += flops;
+  for (const auto& [key, work] : work_) sum += work.flops;
   return sum;
 }
 
 double CommStats::flops(int64_t participant) const {
   double sum = 0;
-  for (const auto& [key, flops] : flops_)
-    if (key.second == participant) sum += flops;
+  for (const auto& [key, work] : work_)
+    if (key.second == participant) sum += work.flops;
   return sum;
 }
 
 double CommStats::busiest_worker_flops(const std::string& network) const {
   std::map<int64_t, double> done;
-  for (const auto& [key, flops] : flops_)
-    if (key.second != kServer && (network.empty() || key.first == network)) done[key.second] += flops;
+  for (const auto& [key, work] : work_)
+    if (key.second != kServer && (network.empty() || key.first == network)) done[key.second] += work.flops;
   double max = 0;
   for (const auto& [worker, flops] : done) max = std::max(max, flops);
   return max;
+}
+
+CommStats::Work CommStats::work(const std::string& network, int64_t participant) const {
+  const auto entry = work_.find({network, participant});
+  return entry == work_.end() ? Work{} : entry->second;
 }
 
 nlohmann::json CommStats::to_json() const {
@@ -115,8 +131,8 @@ nlohmann::json CommStats::entries_json() const {
   for (const auto& [key, counters] : entries_)
     messages.push_back({static_cast<int>(key.first), key.second, counters.sent.bytes, counters.sent.messages,
                         counters.received.bytes, counters.received.messages});
-  for (const auto& [key, flops] : flops_) work.push_back({key.first, key.second, flops});
-  return {{"messages", messages}, {"work", work}};
+  for (const auto& [key, done] : work_) work.push_back({key.first, key.second, done.flops, done.steps});
+  return {{"messages", messages}, {"work", work}, {"has_all_steps", has_all_steps_}};
 }
 
 void CommStats::restore(const UntrustedJson& entries, int64_t workers) {
@@ -125,7 +141,8 @@ void CommStats::restore(const UntrustedJson& entries, int64_t workers) {
   // The sum of all counters must not overflow.
   const int64_t max = INT64_MAX / (4 * kKinds * (workers + 1));
   entries_.clear();
-  flops_.clear();
+  work_.clear();
+  has_all_steps_ = entries.contains("has_all_steps") && entries.at("has_all_steps").flag();
   for (const UntrustedJson& entry : entries.at("messages").list(0, kKinds * (workers + 1))) {
     const std::vector<UntrustedJson> fields = entry.list(6);  // kind, participant, sent (2), received (2)
     const Counters counters{.sent = {.bytes = fields[2].integer(0, max), .messages = fields[3].integer(0, max)},
@@ -135,8 +152,9 @@ void CommStats::restore(const UntrustedJson& entries, int64_t workers) {
     entries_[{kind, participant}] = counters;
   }
   for (const UntrustedJson& entry : entries.at("work").list(0, kMaxNetworks * (workers + 1))) {
-    const std::vector<UntrustedJson> fields = entry.list(3);  // network, participant, FLOPs
-    flops_[{fields[0].text(100), fields[1].integer(kServer, workers - 1)}] = fields[2].number(0, 1e30);
+    const std::vector<UntrustedJson> fields = entry.list(3, 4);  // network, participant, FLOPs and, if counted, steps
+    work_[{fields[0].text(100), fields[1].integer(kServer, workers - 1)}] = {
+        fields[2].number(0, 1e30), fields.size() > 3 ? fields[3].number(0, 1e15) : 0};
   }
 }
 

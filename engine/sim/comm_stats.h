@@ -82,15 +82,16 @@ struct ComputeEvent {
   std::string network;                                       ///< "generator" or "discriminator"
   double flops = 0;                                          ///< per participant
   double model_bytes = 0;  ///< minimum memory traffic per participant for weights, gradients and optimizer state
+  int64_t steps = 0;       ///< optimizer steps per participant
 
   bool operator==(const ComputeEvent& other) const {
     return *participants == *other.participants && network == other.network && flops == other.flops &&
-           model_bytes == other.model_bytes;
+           model_bytes == other.model_bytes && steps == other.steps;
   }
 };
 
-/// Accumulates the bytes, messages and FLOPs of each participant. Keeps no totals per pair of participants, which would
-/// take O(N^2) memory. The totals do not depend on the number of processes.
+/// Accumulates the bytes, messages, FLOPs and steps of each participant. Keeps no totals per pair of participants,
+/// which would take O(N^2) memory. The totals do not depend on the number of processes.
 class CommStats {
  public:
   /// Identifies the traffic of one kind at one participant.
@@ -103,6 +104,12 @@ class CommStats {
     bool operator==(const Counters&) const = default;
   };
 
+  /// Holds what one participant has computed with one network.
+  struct Work {
+    double flops = 0;
+    double steps = 0;  ///< of the optimizer; whole, unless add_flops() has extrapolated them
+  };
+
   /// Counts one message of `bytes` bytes.
   void record(MessageKind kind, int64_t from, int64_t to, int64_t bytes) { record({kind, from, to, bytes}); }
   /// Counts a transfer at its sender and its receiver.
@@ -113,13 +120,11 @@ class CommStats {
   }
   /// Counts the transfers of an exchange. A broadcast counts once per receiver.
   void record(const Exchange& exchange) { record(exchange.messages); }
-  /// Counts the FLOPs of `event` for each of its participants.
-  void record(const ComputeEvent& event) {
-    for (const int64_t participant : *event.participants) flops_[{event.network, participant}] += event.flops;
-  }
+  /// Counts the FLOPs and steps of `event` for each of its participants.
+  void record(const ComputeEvent& event);
   /// Adds the traffic and FLOPs of `other`, multiplied by `times`.
   void add(const CommStats& other, int64_t times);
-  /// Adds only the FLOPs of `other`, multiplied by `times`.
+  /// Adds only the FLOPs and steps of `other`, multiplied by `times`.
   void add_flops(const CommStats& other, double times);
 
   /// Returns all traffic of one kind.
@@ -138,6 +143,10 @@ class CommStats {
   double flops(int64_t participant) const;
   /// Returns the maximum over workers of the FLOPs spent on `network`, or on all networks if it is empty.
   double busiest_worker_flops(const std::string& network = "") const;
+  /// Returns what `participant` has computed with `network`.
+  Work work(const std::string& network, int64_t participant) const;
+  /// Returns false if the counters were restored from a checkpoint without steps, so that only later steps count.
+  bool has_all_steps() const { return has_all_steps_; }
   /// Returns the traffic by kind and participant.
   const std::map<Key, Counters>& entries() const { return entries_; }
 
@@ -150,7 +159,8 @@ class CommStats {
 
  private:
   std::map<Key, Counters> entries_;
-  std::map<std::pair<std::string, int64_t>, double> flops_;  // by network and participant
+  std::map<std::pair<std::string, int64_t>, Work> work_;  // by network and participant
+  bool has_all_steps_ = true;
 };
 
 }  // namespace agon

@@ -61,7 +61,8 @@ void CostTrace::set_active_workers(std::vector<int64_t> workers) {
   active_workers_ = std::make_shared<const std::vector<int64_t>>(std::move(workers));
 }
 
-void CostTrace::record_compute(bool by_server, const std::string& network, double flops, double model_bytes) {
+void CostTrace::record_compute(bool by_server, const std::string& network, double flops, double model_bytes,
+                               int64_t steps) {
   static const auto server = std::make_shared<const std::vector<int64_t>>(std::vector<int64_t>{kServer});
   const auto& participants = by_server ? server : active_workers_;
   if (paused_ || participants->empty()) return;
@@ -72,9 +73,10 @@ void CostTrace::record_compute(bool by_server, const std::string& network, doubl
     if (event.participants != participants || event.network != network) continue;
     event.flops += flops;
     event.model_bytes += model_bytes;
+    event.steps += steps;
     return;
   }
-  entries_.emplace_back(ComputeEvent{participants, network, flops, model_bytes});
+  entries_.emplace_back(ComputeEvent{participants, network, flops, model_bytes, steps});
 }
 
 void CostTrace::record_send(std::vector<Transfer> messages, bool broadcast) {

@@ -35,9 +35,9 @@ class CostTrace {
   /// Returns the iteration being recorded.
   int64_t iteration() const { return iteration_; }
 
-  /// Records a forward pass, backward pass or optimizer step of the server or of each active worker. `flops` and
-  /// `model_bytes` are per participant. Called by BatchedModel.
-  void record_compute(bool by_server, const std::string& network, double flops, double model_bytes);
+  /// Records a forward pass, backward pass or optimizer step of the server or of each active worker. `flops`,
+  /// `model_bytes` and the optimizer's `steps` are per participant. Called by BatchedModel.
+  void record_compute(bool by_server, const std::string& network, double flops, double model_bytes, int64_t steps = 0);
   /// Sets the workers that record_compute() charges from now on.
   void set_active_workers(std::vector<int64_t> workers);
   /// Returns the workers that record_compute() charges; empty while paused.

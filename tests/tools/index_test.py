@@ -447,7 +447,9 @@ class Pairs(Case):
             shown = np.asarray(preview).tobytes()
         line = np.hstack([right[0], left[0]])[5]
         self.assertTrue(any(line.repeat(zoom, 0).tobytes() in shown for zoom in range(1, 9)))
-        self.agon(f"train --data d --paired right {FAST} --out run", 0, "conditions are not used")
+        self.agon(f"train --data d --paired right {FAST} --out run", 2, "--set gan.condition_channels=0")
+        self.assertFalse(os.path.exists("run"))
+        self.agon(f"train --data d --paired right {FAST} --out run --set gan.condition_channels=0")
 
     def test_two_images_one_above_the_other(self):
         for i in range(6):

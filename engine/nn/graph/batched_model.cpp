@@ -112,10 +112,10 @@ StridedPtr<float> BatchedModel::gradients(int64_t count) { return reserve(gradie
 
 const PassFlops& BatchedModel::pass_flops() const { return latest_->flops; }
 
-void BatchedModel::record_compute(double flops, int64_t floats_per_weight) const {
+void BatchedModel::record_compute(double flops, int64_t floats_per_weight, int64_t steps) const {
   if (!options_.trace) return;
   const double bytes = static_cast<double>(floats_per_weight * network_->parameters()) * sizeof(float);
-  options_.trace->record_compute(options_.on_server, network_->name(), flops, bytes);
+  options_.trace->record_compute(options_.on_server, network_->name(), flops, bytes, steps);
 }
 
 const BatchedModel::Layout& BatchedModel::layout(int64_t batch, const Pass& pass) {

@@ -215,8 +215,9 @@ class BatchedModel {
   StridedPtr<float> active_rows(const Buffer<float>& buffer) const;
   /// Returns the FLOPs of the latest forward pass and its backward passes; zero without a cost trace.
   const PassFlops& pass_flops() const;
-  /// Records per-replica work in the cost trace: `flops`, and `floats_per_weight` * P floats of memory traffic.
-  void record_compute(double flops, int64_t floats_per_weight) const;
+  /// Records per-replica work in the cost trace: `flops`, `floats_per_weight` * P floats of memory traffic, and the
+  /// optimizer's `steps`.
+  void record_compute(double flops, int64_t floats_per_weight, int64_t steps = 0) const;
 
  private:
   friend class ReplicaSlice;

@@ -146,7 +146,8 @@ ops::Optimizer Optimizer::begin_step(double grad_scale) {
 
 void Optimizer::step(double grad_scale) {
   const StridedPtr<float> gradients = model_->gradients();
-  model_->record_compute(0, 3 + 2 * options_.moments());  // reads gradients; reads and writes weights and moments
+  // A step reads the gradients, and reads and writes the weights and moments.
+  model_->record_compute(0, 3 + 2 * options_.moments(), /*steps=*/1);
   const ops::Optimizer update = begin_step(grad_scale);
   if (model_->replicas() == 0) return;
   if (const auto decay = static_cast<float>(options_.weight_decay); decay > 0) {
@@ -198,7 +199,7 @@ void Optimizer::backward_and_step(const Tensor& dy, double grad_scale) {
     });
     buffer.step_pending();
   }
-  model.record_compute(0, 2 + 2 * options_.moments());  // reads and writes weights and moments
+  model.record_compute(0, 2 + 2 * options_.moments(), /*steps=*/1);  // reads and writes weights and moments
 }
 
 void Optimizer::follow_schedule(int64_t position) {

@@ -112,7 +112,27 @@ struct DependsOnProcess {
   }
 };
 
+/// Averages the workers' GANs, but gives a worker with few samples no weight.
+class ForgetsSmallWorkers final : public Algorithm {
+ public:
+  using Algorithm::Algorithm;
+
+  void iterate() override {
+    gan.train(G, D);
+    std::vector<double> weights = gan.sample_counts(workers().alive());
+    for (double& weight : weights) weight = std::floor(weight / 100);
+    world.average(G, Mixing::average(workers().size(), weights), mean);
+  }
+  Model eval_generators() const override { return mean; }
+
+ private:
+  Gan gan{context()};
+  const Model G = gan.add_generator(Place::kWorkers), D = gan.add_discriminator(Place::kWorkers);
+  const Model mean = gan.add_generator(Place::kServer, {.trains = false});
+};
+
 const AlgorithmRegistration bad[] = {
+    AlgorithmRegistration{{"bad-forgets-small-workers", "", {}, make<ForgetsSmallWorkers>}},
     AlgorithmRegistration{{"bad-sends", "", {}, make<Bad<SendsToItself>>}},
     AlgorithmRegistration{{"bad-sends-to-nobody", "", {}, make<Bad<SendsToNobody>>}},
     AlgorithmRegistration{{"bad-asks-nobody", "", {}, make<Bad<AsksNobody>>}},
@@ -147,6 +167,7 @@ TEST(BadAlgorithms, GetHelpfulErrors) {
         Row{"bad-forgets-rounds", "checkpoints", "iteration 41 differs in \"generator\""},
         Row{"bad-counts-rounds", "plan", "so use world.every(K) for an action every K iterations"},
         Row{"bad-forgets", "recipe", "iteration 2 differs in"},
+        Row{"bad-forgets-small-workers", "data", "does not depend on the 8 samples of worker 4 (1 of 5 workers"},
         Row{"bad-twice", "plan", "two algorithms are named \"bad-twice\""},
         Row{"bad-depends-on-weights", "plan", "but not on learned values"},
         Row{"bad-depends-on-process", "processes", "processes and with one differ in the generator's weights"}}) {

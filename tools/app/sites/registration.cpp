@@ -9,6 +9,7 @@
 #include "algorithms/core/algorithm.h"
 #include "algorithms/core/options.h"
 #include "algorithms/core/registry.h"
+#include "algorithms/plan/coverage.h"
 #include "algorithms/plan/plan.h"
 #include "algorithms/presets/complete_settings.h"
 #include "algorithms/presets/resolve_settings.h"
@@ -189,6 +190,7 @@ RunManifest make_manifest(const std::vector<DatasetMetadata>& sites, const Setti
   const Settings resolved = resolve_for_sites(settings, sites);
   const DataSource data = sites_data_source(remote_sites(sites), nullptr);
   check_run(resolved, data);
+  if (!resumes) check_uses_all_data(with_class_count(settings, shape_of(data).classes), resolved, shape_of(data));
   return {.sites = data.sites->metadata(),
           .settings = shared_toml(resolved),
           .resumes = resumes,

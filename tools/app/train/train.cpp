@@ -6,11 +6,13 @@
 #include <memory>
 #include <nlohmann/json.hpp>
 #include <set>
+#include <utility>
 
 #include "algorithms/checkpoint/run_files.h"
 #include "algorithms/core/algorithm.h"
 #include "algorithms/core/options.h"
 #include "algorithms/core/registry.h"
+#include "algorithms/plan/coverage.h"
 #include "algorithms/plan/plan.h"
 #include "algorithms/presets/complete_settings.h"
 #include "algorithms/presets/presets.h"
@@ -248,7 +250,7 @@ std::string default_folder(const TrainArguments& arguments, const NamedSettings&
   return fmt::format("runs/{}-{}", named.source.name, config_of(named.settings).run.seed);
 }
 
-/// Prints where the run was written or how to resume it, and warns if it collapsed or never exchanged models.
+/// Prints where the run was written or how to resume it, and says if it collapsed or has left workers out.
 void print_outcome(const PreparedRun& run, const Summary& summary, const Frontend& frontend) {
   if (!run.quiet) {
     if (summary.interrupted)
@@ -259,9 +261,12 @@ void print_outcome(const PreparedRun& run, const Summary& summary, const Fronten
       frontend.print("stopped after iteration {} of {}, because no worker was left\n", summary.iterations,
                      summary.planned_iterations);
   }
-  if (summary.first_exchange > summary.iterations)
-    frontend.print("warning: the workers never exchanged models; the first exchange is at iteration {}\n",
-                   summary.first_exchange);
+  if (!summary.interrupted && !summary.left_out.empty())
+    frontend.print("agon: the result has learned from {} of the {} workers; summary.json lists the others{}\n",
+                   summary.workers - std::ssize(summary.left_out), summary.workers,
+                   summary.min_iterations > summary.iterations
+                       ? fmt::format(". To include them, add --resume --iterations {}", summary.min_iterations)
+                       : "");
   if (!summary.collapse.empty()) {
     const std::string best = fallback_generator(run.folder);
     frontend.print("warning: {}{}\n", summary.collapse,
@@ -339,7 +344,8 @@ PlanResult plan_run(const SettingsArguments& arguments, const Frontend& frontend
   Settings settings = settings_of_source(source, overrides_of(arguments));
   choose_size(settings, frontend, *local_communicator());
   const DataShape shape = data_shape(settings, frontend);
-  settings = complete_settings(settings, shape, *local_communicator());
+  const Settings open = std::exchange(settings, complete_settings(settings, shape, *local_communicator()));
+  check_uses_all_data(open, settings, shape);
   nlohmann::json result = plan(settings, shape);
   const DeviceProperties device = open_device(config_of(settings).run.device, 1)->properties();
   const nlohmann::json memory = plan_memory(settings, shape, device);
@@ -366,7 +372,9 @@ TrainResult train(const TrainArguments& arguments, Frontend& frontend) {
   run.check_folder();
 
   // Choose everything that the settings leave open.
-  run.settings = choose_settings(run.settings, shape_of(data), *frontend.processes);
+  const DataShape shape = shape_of(data);
+  const Settings open = std::exchange(run.settings, choose_settings(run.settings, shape, *frontend.processes));
+  if (!run.resumes) check_uses_all_data(open, run.settings, shape);
   if (run.has_open_backbone_start) keep_backbone_start(run.settings, *run.previous);
 
   // Train. From here on, the settings are only read.
