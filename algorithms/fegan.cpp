@@ -19,7 +19,7 @@ class FeGan final : public Algorithm {
   explicit FeGan(TrainContext& context)
       : Algorithm(context),
         schedule_(context, context.settings().get<FeGanOptions>().client_fraction),
-        gans_(context, Route::kServer, /*restarts=*/true) {
+        gans_(context, Route::kServer, /*restarts=*/true, context.settings().get<FeGanOptions>().client_fraction) {
     if (context.settings().get<FeGanOptions>().workers_per_chunk > 0)
       fail(ErrorCode::kUsage, "fegan does not support algorithm.workers_per_chunk; set it to 0");
     if (!gans_.has_rounds())

@@ -133,7 +133,8 @@ class MdGan final : public Algorithm {
   const int64_t kappa = class_aware || gan.generator.condition()
                             ? swaps.discriminators()
                             : resolve_kappa(options.scatter.kappa, swaps.discriminators());
-  RobustAggregation aggregation = feedback_aggregation(context(), swaps.discriminators() / kappa);
+  RobustAggregation aggregation = feedback_aggregation(
+      context(), std::max<int64_t>(1, std::min(swaps.discriminators(), fewest_alive_workers(context())) / kappa));
   const Model G = gan.add_generator(Place::kServer);
   const Model D = gan.add_discriminator(Place::kWorkers, {.replicas = swaps.max_local()});
 };

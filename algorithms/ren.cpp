@@ -92,7 +92,7 @@ class Ren final : public Algorithm {
   const RenOptions& options = context().settings().get<RenOptions>();
   Gan gan{context()};
   Schedule schedule{context()};
-  RobustAggregation aggregation{context(), gan.workers, "round"};
+  RobustAggregation aggregation{context(), schedule.size_among(fewest_alive_workers(context())), "round"};
   const Model G = gan.add_generator(Place::kServer);                             // theta
   const Model D = gan.add_discriminator(Place::kServer);                         // phi
   const Model device_G = gan.add_generator(Place::kWorkers, {.trains = false});  // theta, as last broadcast

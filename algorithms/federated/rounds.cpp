@@ -3,6 +3,7 @@
 
 #include <algorithm>
 
+#include "algorithms/federated/scheduling.h"
 #include "engine/nn/graph/batched_model.h"
 
 namespace agon {
@@ -39,7 +40,7 @@ int64_t read_chunk_size(const TrainContext& context) {
 
 }  // namespace
 
-RoundGans::RoundGans(TrainContext& context, Route route, bool restarts)
+RoundGans::RoundGans(TrainContext& context, Route route, bool restarts, double client_fraction)
     : context_(context),
       optimizer_state_(context.settings().get<RoundOptions>().optimizer_state),
       model_precision_(read_model_bits(context.settings())),
@@ -49,7 +50,7 @@ RoundGans::RoundGans(TrainContext& context, Route route, bool restarts)
       G_(gan_.add_generator(Place::kWorkers, model_options())),
       D_(gan_.add_discriminator(Place::kWorkers, model_options())) {
   if (route == Route::kServer) {
-    aggregation_.emplace(context, gan_.workers, "round");
+    aggregation_.emplace(context, selected_count(client_fraction, fewest_alive_workers(context)), "round");
     average_generator_ = gan_.add_generator(Place::kServer, {.name = "average", .trains = false});
     // The server keeps the discriminators' average only to restart from it, or to validate or robustly aggregate
     // models.

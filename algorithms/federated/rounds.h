@@ -50,8 +50,9 @@ struct FedAvgOptions : RoundOptions {
 class RoundGans {
  public:
   /// Creates the GANs; `route` selects average() or mix(). The server holds the average generator and, if `restarts`,
-  /// the average discriminator. Throws Error(kUsage) for settings that chunked training does not support.
-  RoundGans(TrainContext& context, Route route, bool restarts = false);
+  /// the average discriminator. A round averages `client_fraction` of the workers. Throws Error(kUsage) for settings
+  /// that chunked training or robust aggregation does not support.
+  RoundGans(TrainContext& context, Route route, bool restarts = false, double client_fraction = 1);
 
   /// Runs one local iteration on every worker. Returns true if a round ends, in which case mix() or average() follows.
   bool train_step();

@@ -6,14 +6,9 @@
 
 namespace agon {
 
-namespace {
-
-/// Returns `fraction` of N devices, rounded, at least one.
 int64_t selected_count(double fraction, int64_t N) {
   return std::clamp<int64_t>(std::llround(fraction * static_cast<double>(N)), 1, std::max<int64_t>(1, N));
 }
-
-}  // namespace
 
 std::vector<int64_t> select_clients(ScheduleKind kind, double fraction, int64_t round,
                                     const std::vector<int64_t>& alive, const LinkSimulator& links) {

@@ -23,6 +23,9 @@ inline constexpr Choice<ScheduleKind> kScheduleChoices[] = {{"all", ScheduleKind
                                                             {"proportional-fair", ScheduleKind::kProportionalFair},
                                                             {"best-channels", ScheduleKind::kBestChannels}};
 
+/// Returns `fraction` of N workers, rounded, at least one.
+int64_t selected_count(double fraction, int64_t N);
+
 /// Returns the workers selected for `round`, in ascending order: `fraction` (0, 1] of `alive`, rounded, at least one. A
 /// pure function, so that a resumed run selects the same workers.
 std::vector<int64_t> select_clients(ScheduleKind kind, double fraction, int64_t round,
@@ -48,6 +51,8 @@ class Schedule {
 
   /// Returns the workers selected for the current iteration, in ascending order.
   std::vector<int64_t> clients(World& world);
+  /// Returns how many of `alive` workers a round has.
+  int64_t size_among(int64_t alive) const { return selected_count(fraction_, alive); }
   /// Returns the number of rounds after which every site has had `turns` turns.
   int64_t rounds_for(int64_t turns) const;
 

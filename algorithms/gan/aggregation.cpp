@@ -2,7 +2,20 @@
 
 #include <algorithm>
 
+#include "algorithms/core/faults.h"
+#include "algorithms/core/options.h"
+#include "engine/text.h"
+
 namespace agon {
+
+int64_t fewest_alive_workers(const TrainContext& context) {
+  const int64_t iterations = iterations_of(context.settings());
+  const FaultSchedule faults(context.settings(), context.gan().workers, iterations, context.gan().seed);
+  int64_t fewest = std::ssize(faults.alive(1));
+  for (const Event& event : faults.events())
+    if (event.iteration < iterations) fewest = std::min(fewest, std::ssize(faults.alive(event.iteration + 1)));
+  return fewest;
+}
 
 RobustAggregation::RobustAggregation(const TrainContext& context, int64_t workers, std::string unit,
                                      int64_t default_tolerance)
@@ -11,13 +24,17 @@ RobustAggregation::RobustAggregation(const TrainContext& context, int64_t worker
   const char* const key = "algorithm.byzantine_tolerance";
   aggregation_.rule = options.rule;
   aggregation_.tolerate = options.tolerance > 0 ? options.tolerance : std::max<int64_t>(1, default_tolerance);
-  if (workers < min_workers())
-    fail(
-        ErrorCode::kUsage,
-        "algorithm.aggregation \"{}\" with {} = {} needs {} workers per {}, but there may be only {}; use more workers "
-        "per {}{}",
-        options.rule.name, key, aggregation_.tolerate, min_workers(), unit_, workers, unit_,
-        aggregation_.tolerate > 1 ? " or a smaller tolerance" : ", or the rule \"mean\"");
+  if (workers >= min_workers()) return;
+  std::vector<std::string> remedies = {"more workers"};
+  for (const auto& [setting, remedy] : {std::pair{"algorithm.kappa", "a smaller algorithm.kappa"},
+                                        {"algorithm.client_fraction", "a larger algorithm.client_fraction"}})
+    if (context.settings().has(setting)) remedies.emplace_back(remedy);
+  if (fewest_alive_workers(context) < context.gan().workers)
+    remedies.emplace_back("fewer scheduled failures and joins");
+  remedies.emplace_back(aggregation_.tolerate > 1 ? "a smaller tolerance" : "the rule \"mean\"");
+  fail(ErrorCode::kUsage,
+       "algorithm.aggregation \"{}\" with {} = {} needs {} workers per {}, but there may be only {}; use {}",
+       options.rule.name, key, aggregation_.tolerate, min_workers(), unit_, workers, format_list(remedies, "or"));
 }
 
 int64_t RobustAggregation::min_workers() const {
@@ -26,17 +43,13 @@ int64_t RobustAggregation::min_workers() const {
 }
 
 Aggregation RobustAggregation::over(int64_t workers) const {
-  if (workers >= min_workers()) return aggregation_;
-  const Membership& members = world_.membership();
-  const bool has_lost_workers = std::ssize(members.alive()) < members.workers();
-  // A dry run loses only the workers that the settings tell it to.
-  const bool is_failure = has_lost_workers && world_.device().holds_data();
-  fail(is_failure ? ErrorCode::kRun : ErrorCode::kUsage,
-       "algorithm.aggregation needs {} workers per {} to withstand {} Byzantine, but has only {}; {}", min_workers(),
-       unit_, aggregation_.tolerate, workers,
-       has_lost_workers
-           ? "resume the run when the missing workers are back, or start one with more workers or fewer failures"
-           : "raise algorithm.client_fraction or world.workers");
+  if (workers < min_workers())
+    fail(ErrorCode::kRun,
+         "iteration {}: algorithm.aggregation needs {} workers per {} to withstand {} Byzantine, but failures have "
+         "left {}; "
+         "resume the run when the missing workers are back, or start one with more workers",
+         world_.iteration(), min_workers(), unit_, aggregation_.tolerate, workers);
+  return aggregation_;
 }
 
 }  // namespace agon

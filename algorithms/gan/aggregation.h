@@ -29,18 +29,22 @@ struct AggregationOptions {
                                    "algorithm.byzantine_workers where that key is positive, and 1 elsewhere.");
 };
 
+/// Returns the smallest number of workers that the scheduled failures and joins leave in any iteration. Throws
+/// Error(kUsage) if they are impossible.
+int64_t fewest_alive_workers(const TrainContext& context);
+
 /// Holds the rule by which the server aggregates feedback or models, and checks that it has enough workers.
 class RobustAggregation {
  public:
-  /// Reads AggregationOptions. `workers` is the number of workers whose values are aggregated for each `unit`, "batch"
-  /// or "round". `default_tolerance`, but at least 1, applies if algorithm.byzantine_tolerance is 0. Throws
+  /// Reads AggregationOptions. `workers` is the smallest number of workers whose values are aggregated for each `unit`,
+  /// "batch" or "round". `default_tolerance`, but at least 1, applies if algorithm.byzantine_tolerance is 0. Throws
   /// Error(kUsage) if there are too few workers for that tolerance.
   RobustAggregation(const TrainContext& context, int64_t workers, std::string unit, int64_t default_tolerance = 1);
 
   /// Returns the rule.
   Aggregation::Rule rule() const { return aggregation_.rule; }
-  /// Returns the rule and its tolerance, for aggregating over `workers` workers. Throws if they are too few:
-  /// Error(kRun) if workers have failed, and Error(kUsage) if the settings are the cause.
+  /// Returns the rule and its tolerance, for aggregating over `workers` workers. Throws Error(kRun) if failures
+  /// have left too few.
   Aggregation over(int64_t workers) const;
 
  private:

@@ -5,6 +5,7 @@
 """
 import json
 import os
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -39,6 +40,7 @@ class Case(unittest.TestCase):
         return done
 
     def weights(self, settings):
+        shutil.rmtree("runs", ignore_errors=True)
         return json.loads(self.agon(f"train ring.toml --json --set {settings}").stdout.splitlines()[-1])["weights_hash"]
 
     def refusal(self, settings):
@@ -80,14 +82,21 @@ class RobustAggregationTest(Case):
     def test_rounds_with_too_few_clients_are_refused(self):
         for algorithm in "ren-serial algorithm.schedule=round-robin", "fegan algorithm.round_iterations=2":
             settings = f"algorithm.aggregation=median algorithm.name={algorithm} algorithm.client_fraction="
-            self.assertIn("raise algorithm.client_fraction", self.refusal(settings + "0.4"))
+            self.assertIn("a larger algorithm.client_fraction", self.refusal(settings + "0.4"))
             self.weights(settings + "0.6")
 
     def test_scheduled_crashes_must_leave_enough_workers(self):
         for algorithm in "md-gan algorithm.kappa=1", "fl-gan algorithm.round_iterations=2":
             settings = f'algorithm.aggregation=median algorithm.name={algorithm} world.crash=["2:0","3:1","4:2"]'
-            self.assertIn("has only 2", self.refusal(settings))
+            self.assertRegex(self.refusal(settings), "may be only 2.*fewer scheduled failures")
             self.weights(settings + " world.workers=6")
+
+    def test_a_failure_that_leaves_too_few_workers_stops_the_run(self):
+        """Of five workers, the four that remain would fill a round, but the round in progress has lost one of its three."""
+        train = "train ring.toml --set algorithm.name=fegan algorithm.aggregation=median algorithm.round_iterations=2 algorithm.client_fraction=0.65"
+        runs = [subprocess.run([AGON, *train.split(), f'world.crash=["1:{n}"]', "--out", f"run{n}"], capture_output=True, text=True, timeout=60)
+                for n in range(5)]
+        self.assertEqual(sorted((run.returncode, "failures have left 2" in run.stderr) for run in runs), 2 * [(0, False)] + 3 * [(4, True)])
 
 
 if __name__ == "__main__":
