@@ -81,17 +81,18 @@ void read_annotation_options(const Keys& keys, ReadOptions& options) {
       keys.text("data.labels", "",
                 "Source of the labels: FILE:COLUMN of a table or list, the name of an array or of an "
                 "attribute of CelebA, or none. FILE may be a path pattern; `{split}.txt` gives the splits.");
-  options.group_column =
-      keys.text("data.group_column", "",
-                "Column of the labels file or name of an array, such as a patient ID, whose images stay on one side of "
-                "the held-out split.");
+  options.group_column = keys.verbatim(
+      "data.group_column", "",
+      "Column of the labels file or name of an array, such as a patient ID, whose images stay on one side of "
+      "the held-out split.");
   options.site_column =
-      keys.text("data.site_column", "",
-                "Column of the labels file that names each image's site; site for a packed file that has sites.");
+      keys.verbatim("data.site_column", "",
+                    "Column of the labels file that names each image's site; site for a packed file that has sites.");
   if (PathPattern(options.images).has(PathPattern::kSite)) options.site_column = "site";
-  options.classes = parse_classes(keys.text("data.classes", "",
-                                            "Names of all classes, separated by commas, in the order of their labels; "
-                                            "by default, those that the data have."));
+  options.classes =
+      parse_classes(keys.verbatim("data.classes", "",
+                                  "Names of all classes, separated by commas, in the order of their labels; "
+                                  "by default, those that the data have."));
   options.masks = keys.text(
       "data.masks", "",
       "Source of the segmentation masks: a path pattern such as `truth/{id}_a.png`, a COCO file, the name of an "

@@ -13,6 +13,7 @@
 #include "engine/parts.h"
 #include "engine/text.h"
 #include "kernels/error.h"
+#include "kernels/runtime/home_folder.h"
 #include "kernels/runtime/log.h"
 
 namespace agon {
@@ -66,6 +67,20 @@ json parse_assigned_text(const std::string& text, const json& fallback, const st
     if (fallback.is_number() && !std::isnan(number)) return number;
   }
   return text;  // It may be a word such as auto. Otherwise the check of its type rejects it.
+}
+
+/// Applies expand_home() to each string in `value`, and to each of the alternatives in a string such as "a.csv|b.csv".
+void expand_paths(json& value) {
+  if (value.is_structured())
+    for (json& item : value) expand_paths(item);
+  if (!value.is_string()) return;
+  const auto text = value.get<std::string>();
+  std::string expanded;
+  for (size_t begin = 0, end = 0; end < text.size(); begin = end + 1) {
+    end = std::min(text.find('|', begin), text.size());
+    expanded += (begin > 0 ? "|" : "") + expand_home(text.substr(begin, end - begin));
+  }
+  value = expanded;
 }
 
 /// Holds the structs that were parsed from one Settings object. A copy starts empty.
@@ -233,6 +248,7 @@ struct Settings::Impl {
   /// Returns the value in the canonical form of its key. Throws Error(kUsage) if it has the wrong type.
   json checked(const std::string& key, json value, const std::string& where) const {
     const json& model = find(key).fallback;
+    if (!option(key).is_verbatim) expand_paths(value);
     return SettingValue(option(key), std::move(value), where).take_as(model);
   }
 
@@ -293,6 +309,7 @@ void Settings::declare(const std::vector<Option>& options) {
     const bool is_word = fallback.is_string() && std::isfinite(option.range.min);
     const auto [entry, is_new] = impl_->values.try_emplace(
         option.key, Impl::Value{.fallback = is_word ? json(0) : fallback, .current = fallback});
+    if (is_new && !option.is_verbatim) expand_paths(entry->second.current);
     if (is_new) continue;
     // The key is declared again. Keep a value that was set, and otherwise take the new default.
     Impl::Value& value = entry->second;
@@ -470,6 +487,10 @@ OrWord<double> Keys::number_or(std::initializer_list<const char*> words, const c
 
 std::string Keys::text(const char* key, const char* fallback, const char* description) const {
   return choice(key, fallback, {}, description);
+}
+
+std::string Keys::verbatim(const char* key, const char* fallback, const char* description) const {
+  return value({.key = key, .value = "", .description = description, .is_verbatim = true}, fallback);
 }
 
 json Keys::list(const char* key, const char* description) const { return value({key, "", description}, json::array()); }

@@ -52,6 +52,7 @@ class Settings {
     std::vector<std::string> choices = {};
     Range range = {};
     std::string trial_value = "";  ///< Value in the short trial runs of `agon check`; empty to keep the default.
+    bool is_verbatim = false;      ///< The value is never a path, so a leading ~ is not the home folder.
   };
 
   Settings();
@@ -157,8 +158,10 @@ class Keys {
   /// Declares a floating-point number that may also be one of `words`.
   OrWord<double> number_or(std::initializer_list<const char*> words, const char* key, double fallback, Range range,
                            const char* description, const char* trial_value = "") const;
-  /// Declares a string.
+  /// Declares a string. It may be a path, so a leading ~ becomes the home folder.
   std::string text(const char* key, const char* fallback, const char* description) const;
+  /// Declares a string that is never a path, such as the name of a class, and that stays as it is.
+  std::string verbatim(const char* key, const char* fallback, const char* description) const;
   /// Declares a list, which is empty by default.
   nlohmann::json list(const char* key, const char* description) const;
   /// Declares a string that is one of `words`.

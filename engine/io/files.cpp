@@ -396,6 +396,9 @@ std::string read_text(const std::string& path) {
 }
 
 void make_folder(const std::string& path) {
+  // Whoever removes such a folder with `rm -r ~` loses their home folder.
+  if (path == "~" || path.starts_with("~/"))
+    fail(ErrorCode::kUsage, "{} begins with a tilde, which would become a folder named ~; give the full path", path);
   std::error_code error;
   std::filesystem::create_directories(path, error);
   if (error) fail_to_write(error.value(), "cannot create the folder {}: {}", path, remedy(path, error.value()));

@@ -10,12 +10,13 @@
 #include <system_error>
 
 #include "kernels/error.h"
+#include "kernels/runtime/home_folder.h"
 
 namespace agon {
 namespace {
 
 std::string temporary_folder() {
-  if (const char* variable = std::getenv("TMPDIR"); variable && *variable) return variable;
+  if (const char* variable = std::getenv("TMPDIR"); variable && *variable) return expand_home(variable);
   return access("/var/tmp", W_OK) == 0 ? "/var/tmp" : "/tmp";  // /tmp is often in memory
 }
 

@@ -5,6 +5,8 @@
 #include <cstdlib>
 #include <string>
 
+#include "kernels/runtime/home_folder.h"
+
 namespace agon {
 
 /// Returns the value of an environment variable, or "" if it is not set.
@@ -18,8 +20,8 @@ inline bool is_self_check_enabled() { return env_var("AGON_SELF_CHECK") != "0"; 
 
 /// Returns the cache folder: $AGON_CACHE, $XDG_CACHE_HOME/agon or ~/.cache/agon. Returns "" if none is defined.
 inline std::string cache_folder() {
-  if (const std::string configured = env_var("AGON_CACHE"); !configured.empty()) return configured;
-  if (const std::string cache = env_var("XDG_CACHE_HOME"); !cache.empty()) return cache + "/agon";
+  if (const std::string configured = env_var("AGON_CACHE"); !configured.empty()) return expand_home(configured);
+  if (const std::string cache = env_var("XDG_CACHE_HOME"); !cache.empty()) return expand_home(cache) + "/agon";
   if (const std::string home = env_var("HOME"); !home.empty()) return home + "/.cache/agon";
   return "";
 }

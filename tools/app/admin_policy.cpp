@@ -13,7 +13,7 @@
 namespace agon::app {
 
 std::string state_folder(const char* flag) {
-  if (const std::string state = env_var("XDG_STATE_HOME"); !state.empty()) return state + "/agon";
+  if (const std::string state = env_var("XDG_STATE_HOME"); !state.empty()) return expand_home(state) + "/agon";
   if (const std::string home = env_var("HOME"); !home.empty()) return home + "/.local/state/agon";
   fail(ErrorCode::kUsage, "expected HOME or XDG_STATE_HOME in the environment, found neither; pass {} DIR", flag);
 }

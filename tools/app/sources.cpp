@@ -26,6 +26,7 @@
 #include "engine/nn/graph/model_hub.h"
 #include "engine/text.h"
 #include "kernels/error.h"
+#include "kernels/runtime/home_folder.h"
 #include "tools/app/format.h"
 #include "tools/app/sample_files.h"
 
@@ -46,7 +47,7 @@ constexpr const char* kSiteReading = "reading.toml";
 /// Returns the path of the dataset with a bare name such as "mnist", or "" if it is not found.
 std::string find_data(const std::string& name) {
   std::vector<fs::path> folders{"", "data"};
-  if (const char* folder = std::getenv("AGON_DATA"); folder && *folder) folders.emplace_back(folder);
+  if (const char* folder = std::getenv("AGON_DATA"); folder && *folder) folders.emplace_back(expand_home(folder));
   std::error_code ignored;
   for (const fs::path& folder : folders)
     for (const std::string& candidate : {name, name + ".safetensors"})

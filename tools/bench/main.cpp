@@ -11,6 +11,7 @@
 #include "kernels/available_cores.h"
 #include "kernels/cpu/open.h"
 #include "kernels/error.h"
+#include "kernels/runtime/home_folder.h"
 #include "kernels/runtime/log.h"
 #include "tools/bench/bench.h"
 
@@ -189,6 +190,12 @@ std::vector<std::string> selected_device_names(const std::string& choice) {
   return names;
 }
 
+/// Applies expand_home() to a word of the command line, or to the value in --flag=VALUE.
+std::string with_home_expanded(const std::string& word) {
+  const size_t value = word.starts_with("--") ? word.find('=') + 1 : 0;
+  return word.substr(0, value) + expand_home(word.substr(value));
+}
+
 /// Parses the command line, runs the selected command or else all microbenchmarks, and returns the exit code.
 int run(int argc, char** argv, RowOptions& options) {
   CLI::App app{
@@ -232,7 +239,9 @@ int run(int argc, char** argv, RowOptions& options) {
   const CLI::App* collectives = add_collectives_command(app, ranks, sizes);
   app.name("agon-bench");
   try {
-    app.parse(argc, argv);
+    std::vector<std::string> words;  // CLI11 takes them in reverse
+    for (int i = argc - 1; i > 0; --i) words.push_back(with_home_expanded(argv[i]));
+    app.parse(words);
   } catch (const CLI::ParseError& error) {
     if (error.get_exit_code() == 0) return app.exit(error);  // --help
     fail(ErrorCode::kUsage, "{}; see agon-bench --help", error.what());

@@ -9,6 +9,7 @@
 #include "engine/nn/graph/layer.h"
 #include "engine/nn/graph/layer_list.h"
 #include "engine/text.h"
+#include "kernels/runtime/home_folder.h"
 
 namespace agon {
 namespace {
@@ -190,7 +191,7 @@ nlohmann::json layer_tables(const nlohmann::json& entry, const std::string& wher
 
 void Arguments::set(const std::string& key, const nlohmann::json& value) {
   if (value.is_string()) {
-    texts[key] = value;
+    texts[key] = expand_home(value);
   } else if (value.is_boolean()) {
     numbers[key] = value.get<bool>();
   } else if (is_finite_number(value)) {

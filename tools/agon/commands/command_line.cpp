@@ -4,6 +4,7 @@
 #include <algorithm>
 #include <map>
 #include <optional>
+#include <set>
 
 #include "algorithms/core/algorithm.h"
 #include "algorithms/core/registry.h"
@@ -11,7 +12,9 @@
 #include "engine/parts.h"
 #include "engine/text.h"
 #include "kernels/error.h"
+#include "kernels/runtime/home_folder.h"
 #include "tools/agon/commands/commands.h"
+#include "tools/agon/commands/options.h"
 #include "tools/agon/commands/terminal.h"
 
 namespace agon::cli {
@@ -128,13 +131,23 @@ std::string parse_error_message(const CLI::App& program, const CLI::ParseError& 
   return reworded_parse_error(error, path);
 }
 
-/// Makes the last value of a repeated option win. Rejects empty values, so that an unset shell variable does not
-/// silently select the default.
+/// Returns true if the value of `option` is a name or free text, in which a leading ~ is not the home folder. All other
+/// options may be paths, so a new one gets its tilde expanded without being listed.
+bool is_verbatim(const CLI::Option& option) {
+  static const std::set<std::string> names = {"--allow",  "--attributes", "--classes", "--description", "--label",
+                                              "--labels", "--name",       "--only",    "COMMAND"};
+  // The flags for reading data set keys, whose declarations decide.
+  return option.get_group() == kReadingGroup || names.contains(option.get_name());
+}
+
+/// Makes the last value of a repeated option win, and expands the tilde of paths. Rejects empty values, so that an
+/// unset shell variable does not silently select the default.
 void configure_options(CLI::App& command) {
   for (CLI::Option* option : command.get_options()) {
     if (!option->get_lnames().empty() && option->get_expected_max() == 1 &&
         option->get_multi_option_policy() != CLI::MultiOptionPolicy::Join)
       option->take_last();
+    if (!is_verbatim(*option)) option->transform([](const std::string& value) { return expand_home(value); });
     option->check([name = option->get_name()](const std::string& value) {
       if (value.empty()) fail(ErrorCode::kUsage, "{} is empty, expected a value", name);
       return std::string();

@@ -24,6 +24,7 @@
 #include "engine/text.h"
 #include "kernels/error.h"
 #include "kernels/runtime/cache_folder.h"
+#include "kernels/runtime/home_folder.h"
 #include "tools/agon/commands/commands.h"
 #include "tools/agon/commands/options.h"
 #include "tools/app/costs.h"
@@ -273,7 +274,7 @@ void check_sweep_runs_alone(const SweepArguments& arguments) {
 
 /// Resolves the settings of `run`, and loads its earlier result. `sets` are the user's own overrides.
 SweptRun prepare_swept_run(const SweepRun& run, const SweepArguments& arguments, const std::vector<std::string>& sets) {
-  const SettingsSource source = settings_source(run.preset);
+  const SettingsSource source = settings_source(expand_home(run.preset));
   SweptRun swept{.run = run,
                  .folder = Folder(arguments.out) / run.name,
                  .settings = resolve_upgraded(source.text, source.origin, run.assignments, "the sweep"),

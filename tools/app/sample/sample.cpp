@@ -28,6 +28,7 @@
 #include "engine/text.h"
 #include "kernels/available_cores.h"
 #include "kernels/error.h"
+#include "kernels/runtime/home_folder.h"
 #include "tools/app/errors.h"
 #include "tools/app/format.h"
 #include "tools/app/outputs.h"
@@ -127,7 +128,7 @@ std::vector<int32_t> labels_like_dataset(const Dataset& data, const std::string&
 std::vector<int32_t> labels_of(const std::string& choice, int64_t count, uint64_t seed, const SamplingSpec& spec) {
   std::vector<int32_t> labels(count, 0);
   if (spec.classes == 0) {
-    if (!choice.empty() && choice != "cycle" && !find_dataset(choice))
+    if (!choice.empty() && choice != "cycle" && !find_dataset(expand_home(choice)))
       fail(ErrorCode::kUsage, "--labels {} selects a class, but this generator is unconditional; remove --labels",
            choice);
     return labels;
@@ -144,7 +145,7 @@ std::vector<int32_t> labels_of(const std::string& choice, int64_t count, uint64_
   const bool takes_index = std::ranges::none_of(names, is_numeric_class);
   if (const std::optional<int32_t> index = parse_class_index(choice); takes_index && index) {
     if (*index < spec.classes) return std::vector<int32_t>(count, *index);
-  } else if (const std::optional<DataSource> source = find_dataset(choice)) {
+  } else if (const std::optional<DataSource> source = find_dataset(expand_home(choice))) {
     return labels_like_dataset(source->train, choice, count, seed, spec);
   }
   fail(ErrorCode::kUsage,
@@ -480,7 +481,7 @@ void check_sample_request(const std::string& out, const SampleArguments& argumen
   check_output_path(out);
   check_not_overwriting(out, generator_file(arguments.source));
   check_not_overwriting(out, arguments.latents);
-  const auto datasets = datasets_of(arguments.source, {arguments.conditions, arguments.labels.front()});
+  const auto datasets = datasets_of(arguments.source, {arguments.conditions, expand_home(arguments.labels.front())});
   check_may_replace(out, frontend, datasets);
   const auto grants_access = [&](const std::string& assignment) {
     return std::ranges::count(frontend.rights, assignment) > 0;
