@@ -23,6 +23,7 @@
 #include "datasets/standard/listing.h"
 #include "datasets/warnings.h"
 #include "engine/io/folder.h"
+#include "engine/io/output_check.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 
@@ -44,10 +45,11 @@ class PackedDraft {
   /// Writes `splits`, a RawSource or a DataSource, in place of any earlier draft, and returns them memory-mapped. The
   /// results of earlier calls stay valid.
   DataSource write(const auto& splits) {
+    check_ = {};
     if (splits.test)  // The user has not named this file, so it must not be a link to elsewhere.
       test_path_ = Folder::holding(train_path_) / test_sibling(fs::path(train_path_).filename());
     else
-      check_no_test_split(train_path_, source_);
+      check_ = OutputCheck(train_path_, [this] { check_no_test_split(train_path_, source_); });
     test_file_.reset();  // Release the test file's lock before waiting for the training file's, to avoid a deadlock.
     DataSource data{.train = write_and_map(train_file_.emplace(train_path_), splits.train, "train")};
     if (splits.test) data.test = write_and_map(test_file_.emplace(test_path_), *splits.test, "test");
@@ -82,6 +84,7 @@ class PackedDraft {
   const std::string train_path_;
   std::string test_path_;  // empty without a test split
   const std::string source_;
+  OutputCheck check_;
   std::optional<AtomicFile> train_file_;
   std::optional<AtomicFile> test_file_;
 };
@@ -448,12 +451,12 @@ void write_site_files(const std::string& folder, const SplitsBySite& train_split
     splits_by_file[site + ".safetensors"] = &train;
     if (test_splits.contains(site)) splits_by_file[test_sibling(site + ".safetensors")] = &test_splits.at(site);
   }
+  AtomicFileGroup draft(folder);  // Its lock keeps other splits out, so the check comes after it.
   std::error_code ignored;
   for (const fs::directory_entry& entry : fs::directory_iterator(folder, ignored))
     if (entry.path().extension() == ".safetensors" && !splits_by_file.contains(entry.path().filename()))
       fail(ErrorCode::kUsage, "{} would be mistaken for part of this split: remove it or choose another folder",
            entry.path().string());
-  AtomicFileGroup draft(folder);
   for (const auto& [name, split_of_file] : splits_by_file) {
     const RawSplit& images = *split_of_file;
     const bool is_train = train_splits.contains(fs::path(name).stem());
@@ -581,12 +584,12 @@ std::string split(const Dataset& data, const std::string& folder, int64_t worker
   const Partition parts = partition_groups(data, workers, options);
   if (folder.empty()) return class_table(data, parts);
   const auto name = [](int64_t worker) { return fmt::format("worker-{}.safetensors", worker); };
+  AtomicFileGroup draft(folder);  // Its lock keeps other splits out, so the check comes after it.
   // A leftover shard of an earlier, larger split would be mistaken for part of this one.
   std::error_code ignored;
   if (fs::exists(fs::path(folder) / name(workers), ignored))
     fail(ErrorCode::kUsage, "{} holds the shards of more than {} workers: remove them or choose another folder", folder,
          workers);
-  AtomicFileGroup draft(folder);
   for (int64_t n = 0; n < workers; ++n)
     write_packed(draft.path(name(n)), data, fmt::format("train, worker {} of {}", n, workers), &parts.shards[n]);
   draft.commit();

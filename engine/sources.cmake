@@ -7,6 +7,7 @@ set(AGON_IO_SOURCES
     engine/io/files.cpp
     engine/io/folder.cpp
     engine/io/formats.cpp
+    engine/io/output_check.cpp
     engine/io/safetensors.cpp
     engine/io/temporary_file.cpp
     engine/io/untrusted_json.cpp

@@ -17,6 +17,7 @@
 #include <system_error>
 
 #include "engine/io/folder.h"
+#include "engine/io/output_check.h"
 #include "kernels/error.h"
 #include "kernels/runtime/log.h"
 
@@ -245,6 +246,7 @@ void AtomicFile::lock_path() {
 void AtomicFile::commit_as(const std::string& path) {
   sync();
   lock_path();
+  OutputCheck::repeat(path_);
   if (rename(temporary_.c_str(), path.c_str()) != 0) abort(errno);
   close(file_);
   file_ = -1;
@@ -322,7 +324,14 @@ AtomicFileGroup::AtomicFileGroup(const std::string& folder)
   const int error = lock_ < 0 ? errno : lock(lock_);
   std::error_code failure(error, std::generic_category());
   if (!failure) std::filesystem::remove_all(hidden_, failure);  // leftover of a killed process
-  if (!failure) std::filesystem::create_directory(hidden_, failure);
+  if (!failure) try {
+      move_complete_group(folder_);  // Finish the commit of a process that was killed while this one waited.
+      OutputCheck::repeat(folder_);
+      std::filesystem::create_directory(hidden_, failure);
+    } catch (...) {
+      close(lock_);
+      throw;
+    }
   if (!failure) return;
   if (lock_ >= 0) close(lock_);
   fail_to_write(failure.value(), "cannot write into {}: {}", folder, remedy(hidden_, failure.value()));
@@ -357,7 +366,9 @@ void AtomicFileGroup::commit() {
       temporaries.push_back(entry.path());
   for (const std::filesystem::path& file : temporaries) std::filesystem::remove(file);
   if (syncfs(lock_) != 0) fail_to_write(errno, "cannot write into {}: {}; nothing was changed", folder_, reason(errno));
-  move_complete_group(folder_);  // Finish the commit of a process that was killed while this one waited for the lock.
+  // Programs that take no lock may have written into the folder meanwhile.
+  OutputCheck::repeat(folder_);
+  for (const std::string& name : names_) OutputCheck::repeat(folder_ + "/" + name);
   // This rename is the commit point: if the process is killed after it, finish_replacing() moves the files.
   if (rename(hidden_.c_str(), (folder_ + kCompleteGroup).c_str()) != 0)
     fail_to_write(errno, "cannot write into {}: {}; nothing was changed", folder_, reason(errno));
@@ -372,7 +383,7 @@ void finish_replacing(const std::string& path) {
   if (!has_complete_group(folder)) return;
   const std::unique_ptr<DIR, int (*)(DIR*)> opened(opendir(folder.c_str()), closedir);
   if (opened) lock(dirfd(opened.get()));  // Wait in case the group's writer is still running.
-  if (has_complete_group(folder)) log_warning("warning: finishing an interrupted write into {}", folder);
+  if (has_complete_group(folder)) log_warning("finishing an interrupted write into {}", folder);
   move_complete_group(folder);
 }
 

@@ -57,6 +57,18 @@ bool is_part_of(const std::string& file, const std::string& dataset) {
   return false;
 }
 
+/// Implements check_may_replace().
+void check_nothing_is_lost(const std::string& path, const std::vector<std::string>& datasets, Packed purpose) {
+  std::error_code ignored;  // An empty file, as from mktemp, has nothing to lose.
+  if (!std::filesystem::is_regular_file(path, ignored) || std::filesystem::is_empty(path)) return;
+  const char* const advice = "choose another path, or pass --force to replace it";
+  for (const std::string& dataset : datasets)
+    if (is_part_of(path, dataset))
+      fail(ErrorCode::kUsage, "writing {} would overwrite the input data {}; {}", path, dataset, advice);
+  if (!is_earlier_output(path, purpose))
+    fail(ErrorCode::kUsage, "{} exists, and is not an earlier output of this command; {}", path, advice);
+}
+
 }  // namespace
 
 void check_writable(const std::string& path) {
@@ -79,16 +91,10 @@ void check_not_overwriting(const std::string& out, const std::string& source) {
     fail(ErrorCode::kUsage, "writing {} would overwrite the input; choose another path", out);
 }
 
-void check_may_replace(const std::string& path, const Frontend& frontend, const std::vector<std::string>& datasets,
-                       Packed purpose) {
-  std::error_code ignored;  // An empty file, as from mktemp, has nothing to lose.
-  if (frontend.force || !std::filesystem::is_regular_file(path, ignored) || std::filesystem::is_empty(path)) return;
-  const char* const advice = "choose another path, or pass --force to replace it";
-  for (const std::string& dataset : datasets)
-    if (is_part_of(path, dataset))
-      fail(ErrorCode::kUsage, "writing {} would overwrite the input data {}; {}", path, dataset, advice);
-  if (!is_earlier_output(path, purpose))
-    fail(ErrorCode::kUsage, "{} exists, and is not an earlier output of this command; {}", path, advice);
+OutputCheck check_may_replace(const std::string& path, const Frontend& frontend,
+                              const std::vector<std::string>& datasets, Packed purpose) {
+  if (frontend.force) return {};
+  return {path, [=] { check_nothing_is_lost(path, datasets, purpose); }};
 }
 
 std::vector<std::string> datasets_of(const std::string& source, std::vector<std::string> others) {

@@ -4,6 +4,7 @@
 #include <string>
 #include <vector>
 
+#include "engine/io/output_check.h"
 #include "tools/app/frontend.h"
 
 namespace agon::app {
@@ -18,9 +19,9 @@ void check_writable(const std::string& path);
 void check_not_overwriting(const std::string& out, const std::string& source);
 
 /// Throws Error(kUsage) if `path` is a file that agon did not write, or is part of one of `datasets`, which are files
-/// or folders. Frontend::force turns this check off.
-void check_may_replace(const std::string& path, const Frontend& frontend, const std::vector<std::string>& datasets = {},
-                       Packed purpose = Packed::kSamples);
+/// or folders. Frontend::force turns this check off. Keep the result until the file is written.
+OutputCheck check_may_replace(const std::string& path, const Frontend& frontend,
+                              const std::vector<std::string>& datasets = {}, Packed purpose = Packed::kSamples);
 
 /// Appends to `others` the data.path and data.sites of the run that `source` belongs to, and returns the list. `source`
 /// is a run folder or a file in one; otherwise nothing is appended.

@@ -32,12 +32,27 @@ void print_files(const std::vector<std::string>& files) {
   for (const std::string& file : files) print_stdout("wrote {}\n", file);
 }
 
-/// Checks that the packed dataset `destination` and its test split may be written.
-void check_destination(const std::string& destination, const std::string& source = "") {
-  if (!destination.ends_with(".safetensors")) return;  // The writer reports a wrong suffix.
-  for (const std::string& path : {destination, test_sibling(destination)})
-    check_may_replace(path, terminal(), {std::filesystem::is_directory(source) ? "" : source},
-                      path == destination ? Packed::kDataset : Packed::kTestSplit);
+/// Checks that the packed dataset `destination` and its test split may be written. Keep the result until then.
+std::vector<OutputCheck> check_destination(const std::string& destination, const std::string& source = "") {
+  if (!destination.ends_with(".safetensors")) return {};  // The writer reports a wrong suffix.
+  const std::vector<std::string> inputs = {std::filesystem::is_directory(source) ? "" : source};
+  return {check_may_replace(destination, terminal(), inputs, Packed::kDataset),
+          check_may_replace(test_sibling(destination), terminal(), inputs, Packed::kTestSplit)};
+}
+
+/// Checks the files in `folder` that a split of `source` could replace: worker-*, or with `has_sites` any file.
+void check_split_folder(const std::string& folder, const std::string& source, bool has_sites) {
+  std::error_code missing;
+  for (const auto& file : std::filesystem::directory_iterator(folder, missing))
+    if (has_sites || file.path().filename().string().starts_with("worker-")) check_destination(file.path(), source);
+}
+
+/// Throws Error(kUsage) if the table `path` exists and is not empty, unless --force is given.
+void check_index_is_new(const std::string& path) {
+  std::error_code error;
+  if (!terminal().force && std::filesystem::file_size(path, error) > 0 && !error)
+    fail(ErrorCode::kUsage, "{} exists, and may hold corrections; choose another path, or pass --force to replace it",
+         path);
 }
 
 void add_convert(CLI::App& data) {
@@ -80,12 +95,12 @@ void add_convert(CLI::App& data) {
     check_writable(destination);
     const ReadOptions options = data_options(arguments->assignments);
     if (kind != "inception") {
-      check_destination(destination, source);
+      const std::vector<OutputCheck> checks = check_destination(destination, source);
       return print_files(convert(kind, source, destination, options));
     }
     if (!arguments->assignments.empty())
       fail(ErrorCode::kUsage, "flags such as --size apply to datasets, not to inception; remove them");
-    check_may_replace(destination, terminal(), {source}, Packed::kExtractor);
+    const OutputCheck check = check_may_replace(destination, terminal(), {source}, Packed::kExtractor);
     convert_inception(source, destination);
     print_files({destination});
   });
@@ -113,11 +128,7 @@ void add_index(CLI::App& data) {
   command->callback([arguments] {
     if (!arguments->out.ends_with(".csv"))
       fail(ErrorCode::kUsage, "--out is {}, expected a name that ends in .csv", arguments->out);
-    std::error_code error;
-    const auto has_contents = [&] { return std::filesystem::file_size(arguments->out, error) > 0 && !error; };
-    if (!terminal().force && has_contents())
-      fail(ErrorCode::kUsage, "{} exists, and may hold corrections; choose another path, or pass --force to replace it",
-           arguments->out);
+    const OutputCheck check(arguments->out, [&] { check_index_is_new(arguments->out); });
     print_stdout("{}", write_index(arguments->source, arguments->out, data_options(arguments->assignments)));
   });
 }
@@ -155,7 +166,7 @@ void add_preview(CLI::App& data) {
   add_read_options(*command, arguments->assignments);
   add_force_flag(*command);
   command->callback([arguments] {
-    check_may_replace(arguments->out, terminal(), {arguments->source});
+    const OutputCheck check = check_may_replace(arguments->out, terminal(), {arguments->source});
     const DataSource source = open_dataset(arguments->source, data_options(arguments->assignments));
     preview(source.train, arguments->out);
     print_stdout("{}\nwrote {}\n", overview(source), arguments->out);
@@ -179,7 +190,7 @@ void add_synth(CLI::App& data) {
   add_force_flag(*command);
   command->footer("Example:\n  agon data synth strokes strokes.safetensors --count 60000");
   command->callback([arguments] {
-    check_destination(arguments->destination);
+    const std::vector<OutputCheck> checks = check_destination(arguments->destination);
     print_files(synth(arguments->name, arguments->destination, arguments->options));
   });
 }
@@ -231,11 +242,9 @@ void add_split(CLI::App& data) {
       fail(ErrorCode::kUsage, "agon data split expects either a folder to write to or --preview, {}",
            arguments->preview ? "and got both" : "and got neither");
     const ReadOptions options = data_options(arguments->assignments);
-    // Check the existing files that the split could replace: worker-*, or any file if they are named after sites.
-    std::error_code missing;
-    for (const auto& file : std::filesystem::directory_iterator(arguments->folder, missing))
-      if (!options.site_column.empty() || file.path().filename().string().starts_with("worker-"))
-        check_destination(file.path(), arguments->source);
+    const OutputCheck check(arguments->folder, [&] {
+      check_split_folder(arguments->folder, arguments->source, /*has_sites=*/!options.site_column.empty());
+    });
     if (!options.site_column.empty()) {
       if (command->count("--workers") + command->count("--partition") > 0)
         fail(ErrorCode::kUsage, "--workers and --partition do not apply with --site-column or {{site}}; remove them");

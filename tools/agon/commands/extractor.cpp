@@ -52,7 +52,7 @@ void add_extractor(CLI::App& program) {
     if (!arguments->out.ends_with(".safetensors"))
       fail(ErrorCode::kUsage, "--out is {}, expected a name that ends in .safetensors", arguments->out);
     check_not_overwriting(arguments->out, arguments->data);
-    check_may_replace(arguments->out, terminal(), {}, Packed::kExtractor);
+    const OutputCheck check = check_may_replace(arguments->out, terminal(), {}, Packed::kExtractor);
     if (arguments->quiet) hide_read_progress();
     const DataSource data = open_dataset(arguments->data, data_options(arguments->reading));
     AtomicFile file(arguments->out);  // Fail before training if the file cannot be created.

@@ -259,7 +259,7 @@ std::string comparison_stem(const std::string& out) {
 
 /// Writes statistics over the seeds of `runs` to STEM.html, STEM.csv and STEM.tex. Leaves out unfinished runs.
 void write_seed_statistics(const std::string& stem, std::vector<ComparedRun> runs) {
-  check_results_path(stem, terminal());
+  const std::vector<OutputCheck> checks = check_results_path(stem, terminal());
   std::erase_if(runs, std::mem_fn(&ComparedRun::interrupted));
   if (std::ranges::all_of(runs, &ComparedRun::failed))
     fail(ErrorCode::kData, "--out needs at least one finished run, but all are unfinished or failed");

@@ -361,8 +361,9 @@ void add_reference(CLI::App& program) {
   add_force_flag(*command);
   command->callback([folder, &program] {
     std::filesystem::create_directories(*folder);
+    std::vector<OutputCheck> checks;
     for (const char* page : {"/keys.md", "/commands.md", "/layers.md", "/presets.md"})
-      check_may_replace(*folder + page, terminal());
+      checks.push_back(check_may_replace(*folder + page, terminal()));
     write_atomically(*folder + "/keys.md", markdown::keys_page());
     write_atomically(*folder + "/commands.md", markdown::page("Commands", markdown::command_section(program, "agon")));
     write_atomically(*folder + "/layers.md", markdown::layers_page());

@@ -34,7 +34,7 @@ void add_report(CLI::App& program) {
   command->callback([arguments] {
     if (!arguments->out.ends_with(".html") && !arguments->out.ends_with(".htm"))
       fail(ErrorCode::kUsage, "--out is {}, expected a name that ends in .html", arguments->out);
-    check_may_replace(arguments->out, terminal());
+    const OutputCheck check = check_may_replace(arguments->out, terminal());
     write_atomically(arguments->out, report_page(read_runs(arguments->runs, terminal())));
     print_stdout("wrote {}\n", arguments->out);
   });

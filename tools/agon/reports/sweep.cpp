@@ -164,14 +164,19 @@ void load_previous_result(SweptRun& swept, bool retry) try {
 
 /// Trains or resumes one run, and stores the outcome in `swept`.
 void train_swept_run(SweptRun& swept, SharedData& data, bool quiet) {
-  fs::remove(failure_file(swept.folder));
-  const bool resumes = folder_state(swept.folder) == FolderState::kUnfinished;
   const DataSource& source = data.of(swept.settings);
+  // Another sweep may have used the folder since this one has started, so look at it again, under its lock.
+  const bool is_used = folder_state(swept.folder) != FolderState::kEmpty;
+  const auto record = is_used ? std::make_shared<RunFolder>(swept.folder, /*resume=*/true) : nullptr;
+  load_previous_result(swept, /*retry=*/true);
+  if (swept.summary) return;
+  fs::remove(failure_file(swept.folder));
   // auto_config() only has world.workers left to fill in, which follows from the sites.
-  const PreparedRun run{.folder = swept.folder,
-                        .settings = auto_config(swept.settings, shape_of(source)),
-                        .resumes = resumes,
-                        .quiet = quiet};
+  PreparedRun run{.folder = swept.folder,
+                  .settings = auto_config(swept.settings, shape_of(source)),
+                  .resumes = is_used,
+                  .quiet = quiet};
+  run.record = record;
   run.check_folder();
   swept.interrupted = train_into(run, source, terminal()).interrupted;
   swept.summary = read_summary(swept.folder);
@@ -305,7 +310,7 @@ void sweep(SweepArguments arguments) {
   check_run_names(sweep, arguments.only);
   if (arguments.out.empty()) arguments.out = "runs/" + sweep.name;
   for (const char* file : {"sweep.csv", "sweep.tex", "sweep.html"}) Folder(arguments.out).has(file);  // Refuses links.
-  check_results_path(arguments.out + "/sweep", terminal());
+  const std::vector<OutputCheck> checks = check_results_path(arguments.out + "/sweep", terminal());
 
   // Validate all runs before training the first one.
   std::vector<SweptRun> runs;

@@ -9,6 +9,7 @@
 
 #include <nlohmann/json.hpp>
 
+#include "engine/io/output_check.h"
 #include "tools/app/frontend.h"
 
 namespace agon::cli {
@@ -84,7 +85,7 @@ std::vector<std::string> failure_points(const Sweep& sweep, const std::vector<Sw
 /// (charts).
 void write_results(const std::string& path, const Sweep& sweep, const std::vector<SweepPoint>& points);
 
-/// Throws Error(kUsage) if write_results() would replace a file that agon did not write.
-void check_results_path(const std::string& path, const app::Frontend& frontend);
+/// Throws Error(kUsage) if write_results() would replace a file that agon did not write. Keep the result until then.
+[[nodiscard]] std::vector<OutputCheck> check_results_path(const std::string& path, const app::Frontend& frontend);
 
 }  // namespace agon::cli

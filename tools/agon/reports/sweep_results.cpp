@@ -673,8 +673,11 @@ std::string sweep_page(const Sweep& sweep, const std::vector<SweepPoint>& points
 
 }  // namespace
 
-void check_results_path(const std::string& path, const app::Frontend& frontend) {
-  for (const char* suffix : {".csv", ".tex", ".html"}) app::check_may_replace(path + suffix, frontend);
+std::vector<OutputCheck> check_results_path(const std::string& path, const app::Frontend& frontend) {
+  std::vector<OutputCheck> checks;
+  for (const char* suffix : {".csv", ".tex", ".html"})
+    checks.push_back(app::check_may_replace(path + suffix, frontend));
+  return checks;
 }
 
 void write_results(const std::string& path, const Sweep& sweep, const std::vector<SweepPoint>& points) {

@@ -198,7 +198,8 @@ Scores evaluate(const EvalArguments& arguments, const Frontend& frontend) {
   Settings settings = eval_settings(arguments);
   if (!std::filesystem::exists(arguments.source)) generator_file(arguments.source);  // Throws "not found".
   check_not_overwriting(arguments.save_stats, arguments.source);
-  check_may_replace(arguments.save_stats, frontend, datasets_of(arguments.source, {arguments.data}));
+  const OutputCheck check =
+      check_may_replace(arguments.save_stats, frontend, datasets_of(arguments.source, {arguments.data}));
   ReadOptions options = read_options(settings);
   // --data may name saved feature statistics instead of real images.
   if (const std::optional<StatisticsFile> real = StatisticsFile::read(arguments.data)) {

@@ -195,7 +195,7 @@ nlohmann::json project(const ProjectArguments& arguments, const Frontend& fronte
     fail(ErrorCode::kUsage, "--out is {}, expected a name that ends in .npz", arguments.out);
   check_writable(arguments.out);
   for (const std::string& path : arguments.images) check_not_overwriting(arguments.out, path);
-  check_may_replace(arguments.out, frontend, datasets_of(arguments.source));
+  const OutputCheck check = check_may_replace(arguments.out, frontend, datasets_of(arguments.source));
   const std::shared_ptr<Device> device = open_device(arguments.device);
   Generator generator =
       open_for_sampling(device, {.source = arguments.source, .attributes = arguments.attributes}, frontend);

@@ -395,6 +395,7 @@ void write_translations(const std::string& out, const Model& model, SamplingSpec
                         const std::vector<ConditionImage>& images, int64_t count, const std::vector<float>& latents,
                         const std::vector<int32_t>& labels, const Frontend& frontend) {
   spec.condition_channels = 0;  // The files hold only the output.
+  const OutputCheck check = check_sample_folder(out, frontend);
   AtomicFileGroup draft(out);
   std::set<std::string> taken_names;
   for (const ConditionImage& image : images) taken_names.insert(ascii_lower(image.name));
@@ -476,13 +477,13 @@ ConditionSource read_conditions(const SampleArguments& arguments, const Sampling
 }
 
 /// Throws Error(kUsage) if `out` cannot be written or would replace an input, or if flags for reading images are given
-/// without --conditions.
-void check_sample_request(const std::string& out, const SampleArguments& arguments, const Frontend& frontend) {
+/// without --conditions. Keep the result until `out` is written.
+OutputCheck check_sample_request(const std::string& out, const SampleArguments& arguments, const Frontend& frontend) {
   check_output_path(out);
   check_not_overwriting(out, generator_file(arguments.source));
   check_not_overwriting(out, arguments.latents);
   const auto datasets = datasets_of(arguments.source, {arguments.conditions, expand_home(arguments.labels.front())});
-  check_may_replace(out, frontend, datasets);
+  OutputCheck check = check_may_replace(out, frontend, datasets);
   const auto grants_access = [&](const std::string& assignment) {
     return std::ranges::count(frontend.rights, assignment) > 0;
   };
@@ -490,6 +491,7 @@ void check_sample_request(const std::string& out, const SampleArguments& argumen
   const bool has_image_flags = !arguments.size.empty() || !std::ranges::all_of(arguments.reading, grants_access);
   if (arguments.conditions.empty() && has_image_flags)
     fail(ErrorCode::kUsage, "--size and the flags that read images apply only to --conditions; remove them");
+  return check;
 }
 
 /// Tells the user which class `label` is, if the value `choice` of --labels has selected it by its index.
@@ -674,7 +676,7 @@ SamplingSpec export_onnx(const std::string& source, const std::string& out, cons
 }
 
 void sample_into(const std::string& out, const SampleArguments& arguments, const Frontend& frontend) {
-  check_sample_request(out, arguments, frontend);
+  const OutputCheck check = check_sample_request(out, arguments, frontend);
   const bool translates_files = out.ends_with('/') && !arguments.interpolate && holds_image_files(arguments.conditions);
   if (translates_files) return translate_into(out, arguments, frontend);
 

@@ -246,6 +246,7 @@ void write_folder(const SampleOutput& output, Dataset samples, const SamplingSpe
   const char* const mask_folder = nnunet ? "labelsTr/" : "masks/";
   const std::string suffix = format.suffixes.front();
   const std::vector<std::string> folders = class_folders(spec);
+  const OutputCheck check = check_sample_folder(output.path, frontend);
   AtomicFileGroup draft(output.path);
   const auto write = [&](const std::string& name, Raster raster) {
     raster.is_generated = true;
@@ -388,14 +389,21 @@ void check_folder(const SampleOutput& output, const SamplingSpec& spec, const Fr
   if (output.layout == "classes" && (spec.classes == 0 || has_masks))
     fail(ErrorCode::kUsage, "--layout classes needs classes and no masks, but this generator has {}; remove it",
          has_masks ? "masks" : "no classes");
-  if (std::filesystem::is_directory(output.path) && has_images(output.path))
-    fail(ErrorCode::kUsage, "{} already contains images, which would be mixed with the new ones; choose another folder",
-         output.path);
-  if (is_generated(output.path)) return;
-  for (const char* table : {"dataset.json", "attributes.csv"}) check_may_replace(output.path + table, frontend);
+  (void)check_sample_folder(output.path, frontend);  // Fails early; the writer checks again.
 }
 
 }  // namespace
+
+OutputCheck check_sample_folder(const std::string& path, const Frontend& frontend) {
+  const auto check = [path, &frontend] {
+    if (std::filesystem::is_directory(path) && has_images(path))
+      fail(ErrorCode::kUsage,
+           "{} already contains images, which would be mixed with the new ones; choose another folder", path);
+    if (is_generated(path)) return;
+    for (const char* table : {"dataset.json", "attributes.csv"}) (void)check_may_replace(path + table, frontend);
+  };
+  return {path, check};
+}
 
 std::optional<Window> source_window(const SamplingSpec& spec) {
   const bool has_alpha =
@@ -461,7 +469,10 @@ void write_samples(const SampleOutput& output, const Dataset& samples, const Sam
   const Dataset& kept = keeps_source_values(path) || generates_floats(spec) ? samples : quantize(samples);
   if (path.ends_with('/')) return write_folder(output, kept, spec, frontend);
   if (path.ends_with(".png") || path.ends_with(".webp")) return write_grid(output, kept, spec);
-  if (path.ends_with(".safetensors")) return write_packed(path, kept, "generated", nullptr, spec.provenance);
+  if (path.ends_with(".safetensors")) {
+    const OutputCheck check(path, [&] { check_no_test_split(path, "a set of samples"); });
+    return write_packed(path, kept, "generated", nullptr, spec.provenance);
+  }
   const FileFormat* format = stack_format(path);
   if (!format) return write_numpy(output, kept, spec, frontend);
   note_omitted_arrays(path, samples, frontend);

@@ -7,6 +7,7 @@
 #include "algorithms/generator/generator.h"
 #include "datasets/dataset.h"
 #include "datasets/image/image.h"
+#include "engine/io/output_check.h"
 #include "tools/app/frontend.h"
 
 namespace agon::app {
@@ -35,6 +36,10 @@ void check_output_path(const std::string& path);
 
 /// Throws Error(kUsage) if `output` cannot hold `count` samples of `spec`, or would mix them with other images.
 void check_output(const SampleOutput& output, const SamplingSpec& spec, int64_t count, const Frontend& frontend);
+
+/// Throws Error(kUsage) if the folder `path`, which ends in "/", has images or tables that samples would be mixed with
+/// or replace. Keep the result until the samples are written.
+OutputCheck check_sample_folder(const std::string& path, const Frontend& frontend);
 
 /// Holds an encoded image.
 struct EncodedImage {
