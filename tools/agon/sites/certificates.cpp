@@ -15,6 +15,7 @@
 #include <sstream>
 
 #include "engine/io/folder.h"
+#include "engine/io/output_check.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 #include "tools/agon/commands/commands.h"
@@ -230,7 +231,7 @@ IssuedCertificates make_certificates(const std::string& folder, int sites, const
   std::vector<std::string> names;
   if (!has_ca) names = {"ca", "server"};
   for (int site = last_site + 1; site <= sites; ++site) names.push_back(fmt::format("site-{}", site));
-  check_no_overwrite(folder, names);
+  const OutputCheck check(folder, [&] { check_no_overwrite(folder, names); });
   AtomicFileGroup draft(folder);
   const CertificateFiles ca =
       has_ca ? CertificateFiles{folder + "/ca.crt", folder + "/ca.key"} : stage_certificate(draft, "ca");

@@ -135,7 +135,7 @@ AuditResult audit(const AuditArguments& arguments, const Frontend& frontend, Gen
   check_arguments(arguments);
   if (!std::filesystem::exists(arguments.source)) generator_file(arguments.source);  // Throws "not found".
   const std::string out = audit_page_path(arguments);
-  check_may_replace(out, frontend);
+  const OutputCheck check = check_may_replace(out, frontend);
   const auto device = open_device(arguments.device, static_cast<int>(arguments.threads));
   const std::string recorded = stored_provenance(arguments.source);
   const std::optional<Provenance> provenance = Provenance::parse(recorded, arguments.source);

@@ -427,7 +427,7 @@ void record_verdict(const std::string& source, const Generator& generator, const
 
 void save_model(const std::string& source, const std::string& folder, const ModelFolderOptions& options,
                 const Frontend& frontend) {
-  check_model_destination(folder, frontend.force);
+  const OutputCheck check(folder, [&] { check_model_destination(folder, frontend.force); });
   Generator generator = open_generator(open_device("cpu"), source, frontend);
   withhold_federated_teacher(generator, options.with_teacher, frontend);
   show_model_text(generator.spec(), frontend);

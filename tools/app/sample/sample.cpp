@@ -647,7 +647,7 @@ SamplingSpec export_onnx(const std::string& source, const std::string& out, cons
   if (std::filesystem::path(out).extension() != ".onnx")
     fail(ErrorCode::kUsage, "--out is {}, expected a name that ends in .onnx", out);
   check_not_overwriting(out, source);
-  check_may_replace(out, frontend);
+  const OutputCheck check = check_may_replace(out, frontend);
   // The source is a teacher, the model of a user's own program, or a built-in generator.
   if (std::filesystem::is_regular_file(source) && SafetensorsFile::open(source).kind() == FileKind::kTeacher) {
     if (is_federated(SafetensorsFile::open(source).metadata("provenance")))
