@@ -71,6 +71,7 @@ set(AGON_METRICS_SOURCES
     algorithms/metrics/scores.cpp)
 
 set(AGON_TRAIN_SOURCES
+    algorithms/checkpoint/code_history.cpp
     algorithms/checkpoint/fingerprint.cpp
     algorithms/checkpoint/pretrained.cpp
     algorithms/checkpoint/run_files.cpp

@@ -12,4 +12,8 @@ void load_plugin(const std::string& file);
 /// Returns the absolute paths of the loaded plugins.
 const std::vector<std::string>& loaded_plugins();
 
+/// Returns a hash, as 16 hexadecimal digits, of the user's own code that a run of `algorithm` may execute: the program,
+/// the plugin that has registered `algorithm`, and all plugins with layers or terms. Returns "" if there is none.
+std::string code_hash(const std::string& algorithm);
+
 }  // namespace agon

@@ -5,6 +5,7 @@
 #include <map>
 #include <set>
 
+#include "algorithms/checkpoint/code_history.h"
 #include "algorithms/checkpoint/run_files.h"
 #include "engine/config/toml.h"
 #include "engine/io/files.h"
@@ -420,7 +421,7 @@ ReportedRun load_reported_run(const std::string& path, ShapeCache& shapes, const
     frontend.print("agon: warning: {}\n", error.what());
   }
   run.label = run.record.name;
-  run.settings = app::recorded_settings(path);
+  run.settings = compared_settings(path);
   try {
     const Settings settings = app::settings_of_run(path, completed_part_overrides(run.record), frontend);
     run.plan = plan(settings, training_shape(path, settings, shapes, frontend));
@@ -443,6 +444,12 @@ std::vector<ReportedRun> read_runs(const std::vector<std::string>& paths, const 
     labels.insert(label);
   }
   return runs;
+}
+
+json compared_settings(const std::string& folder) {
+  json settings = app::recorded_settings(folder);
+  if (const std::string code = code_of_run(Folder(folder)); !code.empty()) settings["run"]["code"] = one_line(code);
+  return settings;
 }
 
 std::vector<std::pair<std::string, std::vector<std::string>>> differing_settings(const std::vector<json>& settings) {

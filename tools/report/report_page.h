@@ -36,4 +36,8 @@ std::vector<std::pair<std::string, std::vector<std::string>>> differing_settings
 /// dashboard has a script.
 std::string report_page(const std::vector<ReportedRun>& runs);
 
+/// Returns the settings of the run in `folder`, with its code_of_run() as the extra key run.code, so that the runs of
+/// two builds of a plugin or program count as different. Throws like recorded_settings().
+nlohmann::json compared_settings(const std::string& folder);
+
 }  // namespace agon::cli

@@ -42,7 +42,7 @@ ComparedRun compared_run(const std::string& path, const RunRecord& record) {
   const bool failed = !record.failure.empty();
   const json summary = record.summary ? *record.summary : json::object();
   ComparedRun run{.label = path,
-                  .settings = recorded_settings(path),
+                  .settings = compared_settings(path),
                   .summary = summary,
                   .averaged = failed ? json() : with_mean_scores(summary, record.metrics)};
   // Show changes of the settings during the run as the extra key run.changes.

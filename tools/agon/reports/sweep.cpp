@@ -6,6 +6,7 @@
 #include "datasets/read_options.h"
 #include "engine/checkpoint/checkpoint_files.h"
 
+#include <fmt/ranges.h>
 #include <CLI/CLI.hpp>
 #include <algorithm>
 #include <array>
@@ -14,7 +15,10 @@
 #include <filesystem>
 #include <memory>
 #include <optional>
+#include <span>
 
+#include "algorithms/checkpoint/code_history.h"
+#include "algorithms/core/plugins.h"
 #include "algorithms/plan/plan.h"
 #include "algorithms/presets/presets.h"
 #include "algorithms/presets/upgrade_config.h"
@@ -149,16 +153,43 @@ struct SweptRun {
   bool selected = true;  ///< False if --only excludes the run; existing results are still reported.
   std::optional<json> summary = {};
   std::optional<std::string> failure = {};
-  bool interrupted = false;  ///< A signal has stopped its training.
+  bool interrupted = false;     ///< A signal has stopped its training.
+  bool has_other_code = false;  ///< See has_other_code().
 
   bool is_pending() const { return selected && !summary && !failure; }
 };
 
-/// Loads the summary or failure that an earlier invocation left in the run's folder.
+/// Returns true if the run's folder holds results of other plugins than the loaded ones, or of unknown ones.
+bool has_other_code(const SweptRun& swept) {
+  const Folder folder(swept.folder);
+  const bool has_outcome = has_results(swept.folder) || fs::exists(failure_file(swept.folder)) ||
+                           !Folder(checkpoint_folder(swept.folder)).list(".safetensors").empty();
+  return has_outcome && folder.has("config.toml") &&
+         code_of_run(folder) != code_hash(config_of(swept.settings).algorithm.name);
+}
+
+/// Throws Error(kUsage), which names all of them, if selected `runs` have been trained with other code.
+void check_same_code(std::span<const SweptRun> runs) {
+  std::vector<std::string> folders;
+  for (const SweptRun& swept : runs)
+    if (swept.selected && swept.has_other_code) folders.push_back(shell_quote(swept.folder));
+  if (folders.empty()) return;
+  fail(ErrorCode::kUsage,
+       "{} trained with another build of the plugin, or with one whose hash was not recorded; choose another --out, or "
+       "discard the old results with: rm -r {}",
+       folders.size() == 1 ? "1 run was" : fmt::format("{} runs were", folders.size()), fmt::join(folders, " "));
+}
+
+/// Loads the summary or failure that an earlier invocation left in the run's folder, unless other code has made it.
 void load_previous_result(SweptRun& swept, bool retry) try {
   swept.summary = finished_summary(swept.folder, swept.settings);
-  if (!swept.summary && !retry) swept.failure = failure_of(swept.folder);
+  swept.has_other_code = has_other_code(swept);
+  if (swept.has_other_code)
+    swept.summary.reset();
+  else if (!swept.summary && !retry)
+    swept.failure = failure_of(swept.folder);
 } catch (const Error&) {
+  swept.summary.reset();
   if (swept.selected) throw;
 }
 
@@ -169,6 +200,7 @@ void train_swept_run(SweptRun& swept, SharedData& data, bool quiet) {
   const bool is_used = folder_state(swept.folder) != FolderState::kEmpty;
   const auto record = is_used ? std::make_shared<RunFolder>(swept.folder, /*resume=*/true) : nullptr;
   load_previous_result(swept, /*retry=*/true);
+  check_same_code({&swept, 1});
   if (swept.summary) return;
   fs::remove(failure_file(swept.folder));
   // auto_config() only has world.workers left to fill in, which follows from the sites.
@@ -316,6 +348,7 @@ void sweep(SweepArguments arguments) {
   std::vector<SweptRun> runs;
   for (const SweepRun& run : sweep.runs)
     with_run_context(sweep, run, [&] { runs.push_back(prepare_swept_run(run, arguments, sets)); });
+  check_same_code(runs);
   SharedData data;
   for (const SweptRun& swept : runs)
     if (swept.is_pending())
