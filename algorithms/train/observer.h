@@ -50,6 +50,7 @@ struct Summary {
   std::shared_ptr<const nlohmann::json>
       best;                   ///< {"iteration", "scores"} of the best generator; null if not evaluated.
   std::string weights_hash;   ///< Hash of the first generator or Program::results(); equal for bitwise identical runs.
+  std::string code_hash;      ///< See code_hash().
   std::string device;         ///< Device name and description.
   std::string transport;      ///< Transport::name(): "local", "mpi", "grpc" or "nccl".
   std::vector<Event> events;  ///< Worker failures and joins, in order.

@@ -12,8 +12,10 @@
 #include <sstream>
 #include <system_error>
 
+#include "algorithms/checkpoint/code_history.h"
 #include "algorithms/checkpoint/run_files.h"
 #include "algorithms/core/context.h"
+#include "algorithms/core/plugins.h"
 #include "algorithms/generator/teacher.h"
 #include "datasets/image/scatter_plot.h"
 #include "datasets/sites.h"
@@ -290,6 +292,11 @@ void RunFolder::on_train_begin(const Trainer& trainer) {
   config.commit();
   metrics.commit();
   metrics_ = std::make_unique<LineFile>(metrics_path);
+  const std::string code = code_hash(trainer.settings().text("algorithm.name"));
+  if (const std::string change = record_code(*folder_, trainer.iteration(), code); !change.empty()) {
+    log_warning("resuming with another build of the plugin or program: {}", change);
+    metrics_->append(json_text(json{{"kind", "settings"}, {"iteration", trainer.iteration()}, {"event", change}}));
+  }
   restore_best_generator(*folder_, trainer.iteration());
   remove_samples_after(trainer.iteration(), samples, cell_samples);
 }

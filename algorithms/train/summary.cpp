@@ -7,6 +7,7 @@
 
 #include "algorithms/checkpoint/run_files.h"
 #include "algorithms/core/options.h"
+#include "algorithms/core/plugins.h"
 #include "algorithms/generator/teacher.h"
 #include "algorithms/plan/plan.h"
 #include "engine/comm/transport.h"
@@ -33,6 +34,7 @@ nlohmann::json Summary::to_json() const {
                          {"transport", transport},
                          {"events", agon::to_json(events)},
                          {"interrupted", interrupted}};
+  if (!code_hash.empty()) json["code_hash"] = code_hash;
   if (best) json["best"] = *best;
   if (!collapse.empty()) json.update({{"collapse", collapse}, {"has_degraded", has_degraded}});
   return with_format(FileKind::kRunSummary, std::move(json));
@@ -69,6 +71,7 @@ Summary detail::summarize(TrainContext& context, const GeneratorWeights& generat
   if (summary.comm_stats.busiest_worker_bytes() == 0 && context.membership().size() > 1)
     summary.first_exchange = context.trace().longest_period();
   summary.weights_hash = weights_hash(generator);
+  summary.code_hash = code_hash(context.config().algorithm.name);
   summary.device = fmt::format("{}: {}", context.device()->name(), context.device()->description());
   summary.transport = context.world().transport().name();
   return summary;
