@@ -427,17 +427,23 @@ std::string review_advice_lines(const Index& index) {
 
 using SplitsBySite = std::map<std::string, RawSplit>;
 
+/// Formats a cell of a table of class counts, for the column of the class `name`.
+std::string count_cell(int64_t count, const std::string& name) {
+  const auto letters = std::ranges::count_if(name, [](unsigned char c) { return (c & 0xc0) != 0x80; });
+  return fmt::format(" {:>{}}", count, std::max<int64_t>(8, letters));
+}
+
 /// Formats the split sizes and class counts of each site as a table. `all` holds the images of all sites together.
 std::string site_count_table(const RawSource& all, const SplitsBySite& train_splits, const SplitsBySite& test_splits) {
   std::string table = fmt::format("{:<20} {:>8} {:>8}", "site", "test", "train");
-  for (const std::string& name : all.train.class_names) table += fmt::format(" {:>8.8}", name);
+  for (const std::string& name : all.train.class_names) table += fmt::format(" {:>8}", name);
   int64_t left_out = all.test ? all.test->count : 0;
   for (const auto& [site, train] : train_splits) {
     const int64_t test_count = test_splits.contains(site) ? test_splits.at(site).count : 0;
     left_out -= test_count;
     table += fmt::format("\n{:<20} {:>8} {:>8}", site, test_count, train.count);
     for (int32_t label = 0; label < std::ssize(train.class_names); ++label)
-      table += fmt::format(" {:>8}", std::ranges::count(train.labels, label));
+      table += count_cell(std::ranges::count(train.labels, label), train.class_names[label]);
   }
   if (left_out > 0) table += fmt::format("\nleft out {} test images that belong to none of these sites", left_out);
   return table + "\n";
@@ -571,11 +577,11 @@ void preview(const Dataset& data, const std::string& path, int64_t per_class) {
 /// Formats each worker's class counts as a table.
 static std::string class_table(const Dataset& data, const Partition& partition) {
   std::string text = fmt::format("{:>8} {:>8}", "worker", "samples");
-  for (int64_t c = 0; c < data.classes(); ++c) text += fmt::format(" {:>8.8}", data.class_name(c));
+  for (int64_t c = 0; c < data.classes(); ++c) text += fmt::format(" {:>8}", data.class_name(c));
   const auto counts = partition.class_counts(data.labels(), data.classes());
   for (size_t n = 0; n < partition.shards.size(); ++n) {
     text += fmt::format("\n{:>8} {:>8}", n, partition.shards[n].size());
-    for (size_t c = 0; c < static_cast<size_t>(data.classes()); ++c) text += fmt::format(" {:>8}", counts[n][c]);
+    for (int64_t c = 0; c < data.classes(); ++c) text += count_cell(counts[n][c], data.class_name(c));
   }
   return text + "\n";
 }

@@ -5,7 +5,9 @@
 #include <charconv>
 #include <cmath>
 
+#include "datasets/class_names.h"
 #include "datasets/formats/masks.h"
+#include "datasets/name_list.h"
 #include "datasets/standard/path_pattern.h"
 #include "datasets/standard/path_words.h"
 #include "engine/text.h"
@@ -43,11 +45,13 @@ WindowOption parse_window(const std::string& text) {
   return window;
 }
 
-/// Parses the value of --classes. Throws Error(kUsage) if a name is empty or repeated.
+/// Parses the value of --classes. Throws Error(kUsage) if a name is missing or repeated.
 std::vector<std::string> parse_classes(const std::string& text) {
   std::vector<std::string> names;
-  for (const std::string& name : split_list(text)) {
-    if (name.empty() || std::ranges::count(names, name) > 0)
+  const bool has_gap = std::ranges::count(split_outside_quotes(text, ','), "") > 0;
+  for (const std::string& written : split_names(text)) {
+    const std::string name = normalized_name(written);
+    if (has_gap || std::ranges::count(names, name) > 0)
       fail(ErrorCode::kUsage, "--classes is {}, expected distinct names with commas between them, such as cat,dog",
            text);
     names.push_back(name);
@@ -92,7 +96,7 @@ void read_annotation_options(const Keys& keys, ReadOptions& options) {
   options.classes =
       parse_classes(keys.verbatim("data.classes", "",
                                   "Names of all classes, separated by commas, in the order of their labels; "
-                                  "by default, those that the data have."));
+                                  "by default, those that the data have. A name with a comma goes in double quotes."));
   options.masks = keys.text(
       "data.masks", "",
       "Source of the segmentation masks: a path pattern such as `truth/{id}_a.png`, a COCO file, the name of an "

@@ -36,6 +36,7 @@ set(AGON_IMPORT_SOURCES
 set(AGON_DATASET_SOURCES
     datasets/annotations.cpp
     datasets/class_names.cpp
+    datasets/name_list.cpp
     datasets/commands.cpp
     datasets/data_loader.cpp
     datasets/dataset.cpp

@@ -22,6 +22,7 @@
 #include "datasets/image/image.h"
 #include "datasets/import_steps.h"
 #include "datasets/mixed_folder.h"
+#include "datasets/name_list.h"
 #include "engine/io/checksum.h"
 #include "engine/io/files.h"
 #include "engine/text.h"
@@ -302,8 +303,10 @@ void apply_classes(const std::vector<std::string>& classes, const std::string& s
     const std::string name = names.empty() ? std::to_string(label) : names[label];
     const auto found = numbers.find(name);
     if (found == numbers.end())
-      fail(ErrorCode::kData, "expected only the classes {:.300} (--classes), found \"{}\" in {}; list it, or remove it",
-           format_list(classes), name, source);
+      fail(ErrorCode::kData,
+           "expected only the classes {:.300} (--classes), found \"{}\" in {}; list it{}, or remove it",
+           format_list(classes), name, source,
+           quoted_name(name) == name ? "" : " as " + shell_quote(quoted_name(name)));
     label = found->second;
   }
   if (!labels.empty()) names = classes;

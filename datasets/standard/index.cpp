@@ -12,6 +12,7 @@
 #include "datasets/formats/report.h"
 #include "datasets/identifiers.h"
 #include "datasets/image/decode.h"
+#include "datasets/name_list.h"
 #include "engine/io/checksum.h"
 #include "kernels/runtime/log.h"
 
@@ -219,7 +220,7 @@ std::string classes_to_keep(const Index& index) {
   const std::vector<std::string> sorted = sorted_class_names(labels);
   const std::vector<std::string>& names = index.class_names.empty() ? sorted : index.class_names;
   const auto is_plain = [](const std::string& name) {
-    return cell_value(name) == name && name.find_first_of(".,;|[") == name.npos;
+    return cell_value(name) == name && name.find_first_of(".,;|[\r\n") == name.npos;
   };
   return labels.empty() || (names == sorted && std::ranges::all_of(names, is_plain)) ? "" : json_text(names);
 }
@@ -453,8 +454,8 @@ void TableColumns::choose_label_and_attributes(Table& table, const std::string& 
   if (replaces_labels && label) as_attributes.push_back(*label);
 
   if (options.attributes != "none") {
-    const std::string named_columns = options.attributes.substr(options.attributes.rfind(':') + 1);  // after FILE:
-    for (const std::string& name : split_list(named_columns)) as_attributes.push_back(table.require(name));
+    for (const std::string& name : split_names(columns_after_file(options.attributes)))
+      as_attributes.push_back(table.require(name));
   }
   // Without --attributes, an index says itself which of its columns are attributes.
   if (is_index && options.attributes.empty()) {
@@ -547,12 +548,14 @@ std::vector<size_t> TableColumns::choose_label(Table& table, const std::string& 
     if (label || !may_guess || std::ranges::any_of(table.columns, is_encoded_attribute)) return {};
   } else {
     label = table.find({name});
+    if (const std::vector<std::string> unquoted = split_names(name); !label && unquoted.size() == 1)
+      label = table.find(unquoted);
     if (label) return {};
   }
 
   // No single column holds the label, so try one-hot columns: those that `name` lists, or else any.
   std::vector<size_t> listed_columns;
-  for (const std::string& column_name : split_list(name)) listed_columns.push_back(table.require(column_name));
+  for (const std::string& column_name : split_names(name)) listed_columns.push_back(table.require(column_name));
   const std::optional<std::string> note = merge_one_hot_columns(table, files_[0], listed_columns);
   if (!note) return listed_columns;
   label = table.columns.size() - 1;  // The merged column was appended.
@@ -574,9 +577,11 @@ void TableColumns::check_may_publish(size_t column) const {
 IndexRow TableColumns::read(size_t i) const try {
   const std::vector<std::string>& cells = table_.rows[i];
   const auto value = [&](std::optional<size_t> column) { return column ? cell_value(cells[*column]) : ""; };
-  // A line break in a cell suggests that an unbalanced quote has swallowed the following rows.
+  // A line break in a cell suggests that an unbalanced quote has swallowed the following rows, unless the table
+  // lists the cell as a class.
   for (size_t column = 0; column < cells.size(); ++column)
-    if (is_published(column) && cells[column].find_first_of("\r\n") != std::string::npos)
+    if (is_published(column) && cells[column].find_first_of("\r\n") != std::string::npos &&
+        std::ranges::count(table_.class_names, cells[column]) == 0)
       fail(ErrorCode::kData, "expected one line in the column {} of row {}, found several; look for a stray quote",
            table_.columns[column], table_.numbers[i]);
   // A listed class keeps its name, even one like NA.
@@ -678,7 +683,7 @@ namespace {
 /// Warns if --labels or --attributes name another table than the index, which is then not read.
 void warn_about_other_tables(const Table& table, const ReadOptions& options) {
   for (const std::string& flag : {options.labels, options.attributes})
-    if (const fs::path file = flag.substr(0, flag.rfind(':'));
+    if (const fs::path file = flag.substr(0, column_colon(flag));
         is_table_name(file.string()) && file.filename() != fs::path(table.name).filename())
       log_warning("warning: {} is not read, because {} is a table itself; copy the column into it", file.string(),
                   table.name);
@@ -798,7 +803,7 @@ Index parse_index(Table table, FileTree tree, const ReadOptions& options) {
   const ReservedColumns reserved = find_reserved_columns(table);
   const bool may_list_classes = table.find({"label"}) && table.class_names.empty() && options.labels.empty();
   if (may_list_classes) table.class_names = listed_names(table, kClassesColumn);
-  const std::string label_column = options.labels.substr(options.labels.rfind(':') + 1);  // after FILE:
+  const std::string label_column = columns_after_file(options.labels);
   const TableColumns columns(table, reserved.all, label_column, options, /*is_index=*/true);
   Index index{.tree = std::move(tree),
               .class_names = table.class_names,

@@ -16,6 +16,7 @@
 #include "algorithms/train/run_folder.h"
 #include "datasets/formats/report.h"
 #include "datasets/held_out.h"
+#include "datasets/name_list.h"
 #include "datasets/read_options.h"
 #include "datasets/sites.h"
 #include "datasets/synthetic/synthetic.h"
@@ -164,7 +165,7 @@ void locate_tables(Settings& settings) {
     settings.set_text("data.root", absolute_data_path(root));
   for (const char* key : {"data.labels", "data.attributes"}) {
     const std::string text = settings.text(key);  // FILE:COLUMN
-    const std::string table = text.substr(0, text.rfind(':'));
+    const std::string table = text.substr(0, column_colon(text));
     if (path_exists(table) && fs::path(table).has_extension())
       settings.set_text(key, absolute_data_path(table) + text.substr(table.size()));
   }

@@ -20,6 +20,7 @@
 #include "datasets/identifiers.h"
 #include "datasets/import/arrays/array_annotations.h"
 #include "datasets/import/masks/mask_decoder.h"
+#include "datasets/name_list.h"
 #include "datasets/pixel_text.h"
 #include "engine/io/checksum.h"
 #include "engine/text.h"
@@ -611,7 +612,7 @@ ArrayList choose_attribute_arrays(const ArrayList& all, const NamedArray& sample
                                   const ReadOptions& options) {
   ArrayList attributes;
   // The comma turns an empty option into one empty name, for which choose_annotation() goes by the role.
-  for (const std::string& name : split_list(options.attributes + ","))
+  for (const std::string& name : split_names(options.attributes + ","))
     if (const NamedArray* array = choose_annotation(all, samples, ArrayName::kAttributes, name, "--attributes", path))
       attributes.push_back(array);
   return attributes;

@@ -4,6 +4,7 @@
 #include <set>
 
 #include "datasets/class_names.h"
+#include "datasets/name_list.h"
 #include "datasets/standard/path_pattern.h"
 #include "engine/io/files.h"
 #include "kernels/error.h"
@@ -78,8 +79,8 @@ std::vector<TableRequest> requested_tables(const ReadOptions& options, const Ind
   const std::string default_label = index.has(&IndexRow::label) ? "none" : "";
   std::string label_of_any_table = default_label;
   std::vector<TableRequest> tables;
-  for (const std::string& part : split_list(options.labels, '|')) {  // Each is FILE:COLUMN, FILE or COLUMN.
-    const size_t colon = part.rfind(':');
+  for (const std::string& part : split_outside_quotes(options.labels, '|')) {  // Each is FILE:COLUMN, FILE or COLUMN.
+    const size_t colon = column_colon(part);
     const bool is_named_like_table = is_table_name(part) || part.ends_with(".json") || part.ends_with(".txt");
     if (colon != std::string::npos)
       add_named_tables(part.substr(0, colon), part.substr(colon + 1), index, tables);
@@ -88,7 +89,7 @@ std::vector<TableRequest> requested_tables(const ReadOptions& options, const Ind
     else
       label_of_any_table = part;
   }
-  if (const size_t colon = options.attributes.rfind(':'); colon != std::string::npos) {
+  if (const size_t colon = column_colon(options.attributes); colon != std::string::npos) {
     // The table of the attributes gives the labels too, unless --labels has named one.
     const std::string label = tables.empty() ? label_of_any_table : "none";
     add_named_tables(options.attributes.substr(0, colon), label, index, tables);
@@ -274,7 +275,7 @@ void merge_row(IndexRow& row, IndexRow other_row, const std::string& file) {
 ReadOptions without_missing_columns(ReadOptions options, const Table& table) {
   for (std::string* column : {&options.group_column, &options.site_column})
     if (!table.find({*column})) column->clear();
-  const Paths attributes = split_list(options.attributes.substr(options.attributes.rfind(':') + 1));
+  const Paths attributes = split_names(columns_after_file(options.attributes));
   if (options.attributes != "none" && !attributes.empty() && !table.find({attributes[0]})) options.attributes.clear();
   return options;
 }

@@ -1,11 +1,14 @@
 #include "tools/agon/commands/options.h"
 
 #include <map>
+#include <nlohmann/json.hpp>
 #include <set>
 
 #include "algorithms/core/plugins.h"
 #include "datasets/read_options.h"
+#include "engine/config/toml.h"
 #include "engine/nn/graph/model_hub.h"
+#include "engine/text.h"
 
 namespace agon::cli {
 namespace {
@@ -95,6 +98,8 @@ void add_read_options(CLI::App& command, std::vector<std::string>& assignments, 
     const bool accumulates = is_pattern_key(option.key) || option.key == "data.labels";
     const auto assign = [&assignments, grants_access, accumulates, key = option.key](std::string value) {
       if (accumulates) std::ranges::replace(value, '\n', '|');
+      // An assignment would lose the quotes and spaces around a value, unless that is a TOML string.
+      if (value != trimmed(value) || value.starts_with('"') || value.starts_with('\'')) value = to_toml(value);
       assignments.push_back(key + "=" + value);
       if (grants_access) terminal().rights.push_back(assignments.back());
     };

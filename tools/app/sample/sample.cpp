@@ -16,6 +16,7 @@
 #include "datasets/float_samples.h"
 #include "datasets/formats/masks.h"
 #include "datasets/held_out.h"
+#include "datasets/name_list.h"
 #include "engine/autograd/inference.h"
 #include "engine/autograd/tape.h"
 #include "engine/io/files.h"
@@ -162,8 +163,10 @@ std::pair<int32_t, double> parse_attribute_item(const std::string& item, const s
     if (const std::optional<int32_t> index = index_of_name(trimmed(item.substr(0, equals)), names))
       return {*index, value};
   }
+  std::vector<std::string> spelled;
+  std::ranges::transform(names, std::back_inserter(spelled), quoted_name);
   fail(ErrorCode::kUsage, "--attributes has \"{}\", but the generator has {}", item,
-       names.empty() ? "no attributes; remove it" : fmt::format("the attributes {:.1000}", format_list(names)));
+       names.empty() ? "no attributes; remove it" : fmt::format("the attributes {:.1000}", format_list(spelled)));
 }
 
 /// Parses the value of --attributes, "NAME=VALUE,...", and returns the values by the attribute's index in `info`.
@@ -172,7 +175,7 @@ std::map<int64_t, double> parse_attributes(const std::string& text, const Annota
                                            const Frontend& frontend) {
   std::map<int64_t, double> values;
   const std::vector<std::string> names = info.attribute_names();
-  for (const std::string& item : split_list(text)) {
+  for (const std::string& item : split_names(text)) {
     const auto [index, value] = parse_attribute_item(item, names);
     const AnnotationInfo::Attribute& attribute = info.attributes[index];
     const bool is_valid = attribute.is_number ? std::abs(value) < 1e30 : value == 0 || value == 1;
