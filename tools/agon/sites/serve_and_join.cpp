@@ -1,6 +1,7 @@
 // agon serve and agon join.
 #include "algorithms/core/options.h"
 #include "algorithms/core/registry.h"
+#include "datasets/name_list.h"
 #include "engine/text.h"
 #include "tools/agon/commands/commands.h"
 #include "tools/agon/commands/options.h"
@@ -86,10 +87,12 @@ void add_serve(CLI::App& program) {
       ->allow_extra_args(false)
       ->type_name("NAME,...");
   command->remove_option(command->get_option("--classes"));  // Here it limits the sites, not --data.
+  const auto allow_classes = [arguments](const std::vector<std::string>& lists) {
+    for (const std::string& list : lists) std::ranges::copy(split_names(list), std::back_inserter(arguments->classes));
+  };
   command
-      ->add_option("--classes", arguments->classes,
-                   "Names of the classes that sites may have (default: any, up to 1,000)")
-      ->delimiter(',')
+      ->add_option_function<std::vector<std::string>>(
+          "--classes", allow_classes, "Names of the classes that sites may have (default: any, up to 1,000)")
       ->allow_extra_args(false)
       ->type_name("NAME,...");
   command->add_option("--rejoin-delay", arguments->rejoin_delay)->group("");  // for tests; not in the help
