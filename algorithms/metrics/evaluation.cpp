@@ -5,6 +5,7 @@
 #include <filesystem>
 #include <nlohmann/json.hpp>
 #include <numeric>
+#include <set>
 
 #include "algorithms/metrics/metrics.h"
 #include "algorithms/metrics/mixture_sampling.h"
@@ -179,6 +180,37 @@ std::vector<int32_t> draw_evaluation_labels(const GeneratorSpec& spec, const Dat
   return labels;
 }
 
+using ClassNames = std::set<std::string>;
+
+/// Returns the names of the classes that have images in `data`.
+ClassNames classes_with_images(const Dataset& data) {
+  ClassNames names;
+  if (data.classes() == 0) return names;
+  const std::vector<int64_t> counts = data.class_counts();
+  for (int64_t label = 0; label < data.classes(); ++label)
+    if (counts[label] > 0) names.insert(data.class_name(label));
+  return names;
+}
+
+/// Names the classes on the generated side of an evaluation. Both sets are empty without labels.
+struct SampledClasses {
+  ClassNames known;  ///< all classes of the generator, or of the samples
+  ClassNames drawn;  ///< those that samples are drawn from
+};
+
+/// Returns the classes of a generator whose labels come from draw_evaluation_labels().
+SampledClasses sampled_classes(const GeneratorSpec& spec, const Dataset& train) {
+  SampledClasses classes;
+  if (spec.classes == 0) return classes;
+  const std::vector<int64_t> counts = generator_class_counts(spec, train);
+  for (int64_t label = 0; label < spec.classes; ++label) {
+    const std::string name = spec.class_names.empty() ? std::to_string(label) : spec.class_names[label];
+    classes.known.insert(name);
+    if (counts[label] > 0) classes.drawn.insert(name);
+  }
+  return classes;
+}
+
 /// Appends the images of `more` to `output`, which is empty or from the same feature extractor.
 void append_extracted(FeatureExtractor::Output& output, const FeatureExtractor::Output& more) {
   output.count += more.count;
@@ -286,13 +318,16 @@ struct Evaluator::Impl {
                        const Statistics& real_statistics) const;
   Scores pairwise_scores(const FeatureExtractor::Output& output, const FeatureExtractor::Output& real_output) const;
   Scores score(const FeatureExtractor::Output& output, const Reference& target) const;
-  Scores score_images(const FeatureExtractor::Output& output, const std::vector<std::string>& classes);
+  Scores::Classes count_classes(const SampledClasses& sampled) const;
+  Scores score_images(const FeatureExtractor::Output& output, const std::vector<std::string>& classes,
+                      const SampledClasses& sampled);
   Scores score_points(std::span<const float> points, int64_t count) const;
   /// Holds generated images or points.
   struct Samples {
     std::vector<uint8_t> images;
     std::vector<float> points;
     std::vector<std::string> classes;  ///< names; may be empty
+    SampledClasses sampled;
   };
   Samples generate(Generator& generator, uint64_t seed, uint64_t iteration);
   Scores score(const Samples& generated);
@@ -441,10 +476,26 @@ Scores Evaluator::Impl::score(const FeatureExtractor::Output& output, const Refe
   return s;
 }
 
+/// Counts the classes that the samples and the real images cover. Samples that share no name of a class with the real
+/// data count as unlabeled.
+Scores::Classes Evaluator::Impl::count_classes(const SampledClasses& sampled) const {
+  ClassNames all = classes_with_images(real);
+  if (all.empty()) return {};
+  const int64_t in_split = std::ssize(all);
+  all.merge(classes_with_images(train_data));
+  const int64_t compared = scope.all_real ? std::ssize(all) : in_split;
+  if (std::ranges::none_of(sampled.known, [&](const std::string& name) { return all.contains(name); }))
+    return {.total = std::ssize(all), .generated = std::ssize(all), .real = compared};
+  all.insert(sampled.known.begin(), sampled.known.end());
+  return {.total = std::ssize(all), .generated = std::ssize(sampled.drawn), .real = compared};
+}
+
 /// Scores generated images, adds the Frechet distance within each class, and hides the unreliable scores. `classes`
 /// holds the class name of each image, and may be empty.
-Scores Evaluator::Impl::score_images(const FeatureExtractor::Output& output, const std::vector<std::string>& classes) {
+Scores Evaluator::Impl::score_images(const FeatureExtractor::Output& output, const std::vector<std::string>& classes,
+                                     const SampledClasses& sampled) {
   Scores s = score(output, reference);
+  s.classes = count_classes(sampled);
   if (!real_by_class.empty()) {
     std::vector<double> distances;
     for (const auto& [name, statistics] : class_statistics(output, classes)) {
@@ -493,7 +544,7 @@ Evaluator::Impl::Samples Evaluator::Impl::generate(Generator& generator, uint64_
   const std::vector<int32_t> labels = draw_evaluation_labels(
       spec, train_data, samples, HostRandom(seed, RandomStream::kEvaluation, kServerRandomId, iteration));
 
-  Samples generated;
+  Samples generated{.sampled = sampled_classes(spec, train_data)};
   if (scope.by_class && spec.classes > 0)
     for (const int32_t label : labels)
       generated.classes.push_back(spec.class_names.empty() ? std::to_string(label) : spec.class_names[label]);
@@ -512,8 +563,9 @@ Evaluator::Impl::Samples Evaluator::Impl::generate(Generator& generator, uint64_
 }
 
 Scores Evaluator::Impl::score(const Samples& generated) {
-  return real.is_points() ? score_points(generated.points, samples)
-                          : score_images(extractor->extract(generated.images, samples), generated.classes);
+  return real.is_points()
+             ? score_points(generated.points, samples)
+             : score_images(extractor->extract(generated.images, samples), generated.classes, generated.sampled);
 }
 
 Scores Evaluator::Impl::score(Generator& generator, uint64_t seed, uint64_t iteration) {
@@ -592,6 +644,7 @@ Scores Evaluator::evaluate(Generator& generator, int64_t count,
     const HostRandom random(seed, RandomStream::kEvaluation, kServerRandomId, iteration, /*draw=*/1);
     const std::vector<size_t> from = sampled_members(mixture, e.samples, random);
     Impl::Samples mixed;  // Sample i comes from the mixture's member from[i].
+    mixed.sampled = generated.front().sampled;
     for (size_t i = 0; i < from.size(); ++i) {
       const Impl::Samples& source = generated[mixture.members[from[i]]];
       append_row(mixed.images, source.images, i, e.shape.size());
@@ -634,7 +687,8 @@ Scores Evaluator::evaluate(const Dataset& samples) {
   if (e.scoring_is_off()) return e.base;
   const std::vector<int32_t> chosen = evaluation_indices(generated, e.samples);
   if (generated.is_points()) return e.score_points(points_of(generated, chosen), std::ssize(chosen));
-  return e.score_images(e.extractor->extract(generated, chosen), class_names_at(generated, chosen));
+  const ClassNames classes = classes_with_images(generated);
+  return e.score_images(e.extractor->extract(generated, chosen), class_names_at(generated, chosen), {classes, classes});
 }
 
 }  // namespace agon

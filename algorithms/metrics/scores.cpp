@@ -180,6 +180,10 @@ nlohmann::json Scores::to_json() const {
     json["modes_total"] = modes_total.value_or(0);
   }
   if (!fd_by_class.empty()) json["fd_by_class"] = fd_by_class;
+  if (intra_fd) json["classes_intra_fd"] = fd_by_class.size();
+  if (classes.is_partial() || !fd_by_class.empty())
+    json.update(
+        {{"classes_total", classes.total}, {"classes_generated", classes.generated}, {"classes_real", classes.real}});
   if (pretrained) json["pretrained"] = true;
   if (!standard_error.empty()) json["stderr"] = standard_error;
   if (!unreliable.empty()) json["unreliable"] = unreliable;
@@ -230,14 +234,22 @@ std::string Scores::text() const {
   return values.empty() || features.empty() ? values : fmt::format("{} ({})", values, features);
 }
 
+std::string Scores::Classes::text() const {
+  return fmt::format("the samples cover {} of {} classes, and the real images {} of {}", generated, total, real, total);
+}
+
 std::string Scores::caveat() const {
   if (!note.empty()) return note;
+  std::vector<std::string> remarks;
   if (fd && too_few_real_samples())
-    return fmt::format("scores are approximate{}: expected at least 40 real images to compare with, got {}",
-                       unreliable.empty() ? "" : " and some are omitted", real_samples);
-  if (unreliable.empty()) return "";
-  return fmt::format("unreliable scores omitted (on this dataset they do not rank real images above degraded ones): {}",
-                     fmt::join(unreliable, ", "));
+    remarks.push_back(fmt::format("scores are approximate{}: expected at least 40 real images to compare with, got {}",
+                                  unreliable.empty() ? "" : " and some are omitted", real_samples));
+  else if (!unreliable.empty())
+    remarks.push_back(
+        fmt::format("unreliable scores omitted (on this dataset they do not rank real images above degraded ones): {}",
+                    fmt::join(unreliable, ", ")));
+  if (classes.is_partial()) remarks.push_back(classes.text());
+  return fmt::format("{}", fmt::join(remarks, "; "));
 }
 
 }  // namespace agon

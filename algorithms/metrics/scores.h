@@ -29,6 +29,18 @@ struct Scores {
     std::map<std::string, double> standard_error;
   };
 
+  /// Counts the classes that an evaluation covers. All counts are 0 if the real images have no labels.
+  struct Classes {
+    int64_t total = 0;      ///< classes of the real data or of the samples, by name
+    int64_t generated = 0;  ///< those that samples are drawn from; `total` if the samples have no labels
+    int64_t real = 0;       ///< those that have images in the real split that is compared
+
+    /// Returns true if the samples or the real images lack some of the classes.
+    bool is_partial() const { return generated < total || real < total; }
+    /// Returns "the samples cover 8 of 10 classes, and the real images 2 of 10".
+    std::string text() const;
+  };
+
   std::optional<double> fd;            ///< Frechet distance of the extractor's features; the primary score
   std::optional<double> fd_train;      ///< fd against training data, for model selection
   std::string score_name = "ms";       ///< key of `score`: "ms" (MNIST score) for 28x28x1 in 10 classes, else "is"
@@ -50,6 +62,7 @@ struct Scores {
   std::vector<std::string> unreliable;              ///< keys of scores that failed or skipped the sanity check
   std::map<std::string, double> unreliable_values;  ///< values of those scores
 
+  Classes classes;             ///< in JSON only if it is partial, or beside fd_by_class
   int64_t samples = 0;         ///< number of generated samples
   int64_t real_samples = 0;    ///< number of real images
   std::string split;           ///< source of the real samples: "test", "train" or "all"
@@ -77,7 +90,7 @@ struct Scores {
   std::string text() const;
   /// Returns true if there are too few real images for the sanity check.
   bool too_few_real_samples() const { return real_samples > 0 && real_samples < 40; }
-  /// Returns a message that explains missing, approximate or unreliable scores, or an empty string.
+  /// Returns a message that explains missing, approximate, partial or unreliable scores, or an empty string.
   std::string caveat() const;
   /// Returns the key for model selection, higher being better: (-fd_train, 0) for images, (modes, high_quality) for
   /// points, or nullopt without scores.

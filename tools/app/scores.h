@@ -23,7 +23,7 @@ struct ScoreKind {
 inline constexpr ScoreKind kScores[] = {
     {"fd", "Fréchet distance", "lower is better", false},
     {"fid", "Fréchet Inception distance", "lower is better", false},
-    {"intra_fd", "Intra-class Fréchet distance", "mean over the classes, lower is better", false, true},
+    {"intra_fd", "Intra-class Fréchet distance", "lower is better", false, true},
     {"ms", "MNIST score", "higher is better", true},
     {"is", "Inception score", "higher is better", true},
     {"fd_logits", "Fréchet distance on logits", "as in the MD-GAN paper, lower is better", false},

@@ -9,6 +9,7 @@
 #include <set>
 
 #include "algorithms/metrics/metrics.h"
+#include "algorithms/metrics/scores.h"
 #include "engine/io/files.h"
 #include "engine/io/folder.h"
 #include "engine/io/formats.h"
@@ -42,7 +43,8 @@ void check_type(const json& object, const std::string& key, const JsonType& kind
 /// Checks the types of the fields of one evaluation, including its ranking of Lipizzaner cells if it has one. Throws
 /// Error(kData) with a message that begins with `where`.
 void check_scores(const json& scores, const std::string& where) {
-  for (const char* count : {"modes", "modes_total", "samples", "real_samples", "generators"})
+  for (const char* count : {"modes", "modes_total", "samples", "real_samples", "generators", "classes_total",
+                            "classes_generated", "classes_real"})
     check_type(scores, count, kInteger, where);
   for (const ScoreKind& score : kScores) check_type(scores, score.key, kNumber, where);
   check_type(scores, "extractor_accuracy", kNumber, where);
@@ -163,12 +165,17 @@ json scores_of_result(json scores) {
 
 json with_mean_scores(json summary, const std::vector<json>& metrics) {
   const auto end = summary.value("iterations", int64_t{0});
+  const json last = summary.value("scores", json::object());
   std::map<std::string, std::vector<double>> values;
   std::vector<double> positions;
   for (const json& line : metrics) {
     if (line.value("kind", "") != "evaluation") continue;
     const bool is_in_last_fifth = 5 * line["iteration"].get<int64_t>() >= 4 * end;
-    if (!is_in_last_fifth) continue;
+    // A resumed run may have changed how it evaluates.
+    const auto is_as_at_end = [&](const char* key) {
+      return line.value(key, json()) == last.value(key, line.value(key, json()));
+    };
+    if (!is_in_last_fifth || !is_as_at_end("extractor_hash") || !is_as_at_end("samples")) continue;
     positions.push_back(line["iteration"].get<double>() / static_cast<double>(end));
     const json scores = scores_of_result(line);
     for (const ScoreKind& score : kScores)
@@ -178,6 +185,13 @@ json with_mean_scores(json summary, const std::vector<json>& metrics) {
     if (summary.value("scores", json::object()).contains(name)) summary["scores"][name] = mean_of(series);
   if (!positions.empty()) summary["scores"]["averaged_at"] = std::round(10 * mean_of(positions)) / 10;
   return summary;
+}
+
+std::string partial_classes_text(const json& scores) {
+  const Scores::Classes classes{.total = scores.value("classes_total", int64_t{0}),
+                                .generated = scores.value("classes_generated", int64_t{0}),
+                                .real = scores.value("classes_real", int64_t{0})};
+  return classes.is_partial() ? classes.text() : "";
 }
 
 std::string features_of(const std::vector<json>& scores) {

@@ -26,6 +26,9 @@ nlohmann::json scores_of_result(nlohmann::json scores);
 /// they have the same `averaged_at`.
 nlohmann::json with_mean_scores(nlohmann::json summary, const std::vector<nlohmann::json>& metrics);
 
+/// Returns how many of the classes an evaluation covers, as in Scores::Classes::text(), or "" if it covers all.
+std::string partial_classes_text(const nlohmann::json& scores);
+
 /// Returns the names of the feature extractors behind `scores`, such as "untrained CNN", joined by " and ". Returns ""
 /// if none of the scores names its extractor.
 std::string features_of(const std::vector<nlohmann::json>& scores);

@@ -220,6 +220,7 @@ Html scoring_note(const ReportedRun& run) {
     note += html(" against {} images of the {} split; features: {} (hash {})",
                  format_count(scores.value("real_samples", int64_t{0})), scores.value("split", "?"),
                  scores.value("features", scores.value("extractor", "?")), scores.value("extractor_hash", ""));
+  if (const std::string classes = partial_classes_text(scores); !classes.empty()) note += html("; {}", classes);
   if (const auto unreliable = scores.value("unreliable", std::vector<std::string>{}); !unreliable.empty())
     note += html("; omitted as unreliable on this dataset: {}", format_list(unreliable));
   return note + html(".{}</p>\n", run.record.summary ? best_generator(*run.record.summary) : "");

@@ -30,12 +30,18 @@ void print_scores(const Scores& scores) {
                                   ? fmt::format("{}/{}", *scores.modes, scores.modes_total.value_or(0))
                                   : format_number(values[score.key].get<double>());
     const auto error = scores.standard_error.find(score.key);
-    print_stdout("  {:<14}{:>10} {:<10}   {}, {}\n", score.key, value,
-                 error == scores.standard_error.end() ? "" : "± " + format_number(error->second), score.title,
+    const std::string covered =
+        std::string_view(score.key) == "intra_fd"
+            ? fmt::format(" (mean over {} of {} classes)", scores.fd_by_class.size(), scores.classes.total)
+            : "";
+    print_stdout("  {:<14}{:>10} {:<10}   {}{}, {}\n", score.key, value,
+                 error == scores.standard_error.end() ? "" : "± " + format_number(error->second), score.title, covered,
                  score.note);
   }
   for (const auto& [name, distance] : scores.fd_by_class)
     print_stdout("  fd of class {}: {}\n", name, format_number(distance));
+  if (!scores.fd_by_class.empty() && std::ssize(scores.fd_by_class) < scores.classes.total)
+    print_stdout("  the other classes lack 10 real or 10 generated images; raise --samples, or add --all\n");
 }
 
 /// Adds the options of agon sample that choose the generator's inputs.

@@ -264,7 +264,8 @@ void report_results(Sweep sweep, const std::vector<SweptRun>& runs, const SweepA
     print_stdout("{}\n", json_text({{"points", sweep_json(points)}, {"failures", failure_points(sweep, points)}}));
   } else {
     print_stdout("{}", sweep_table(sweep, points));
-    for (const auto& messages : {failure_points(sweep, points), significance_notes(sweep, points)})
+    for (const auto& messages :
+         {coverage_notes(points), failure_points(sweep, points), significance_notes(sweep, points)})
       for (const std::string& message : messages) print_stdout("{}\n", message);
   }
   if (!failures.empty())

@@ -58,6 +58,7 @@ struct SweepPoint {
   int64_t failed = 0;                                      ///< Number of failed runs.
   std::vector<Value> values;
   std::string features;    ///< Name of the features that the scores are measured in; may be empty.
+  std::string classes;     ///< partial_classes_text() of a run whose scores cover only some classes; may be empty.
   std::string eval_group;  ///< Scores are comparable within a group: same data, extractor and sample count.
 
   /// Returns the value called `name`, or null.
@@ -73,6 +74,9 @@ std::string sweep_table(const Sweep& sweep, const std::vector<SweepPoint>& point
 
 /// Returns the points as printed by `agon sweep --json`.
 nlohmann::json sweep_json(const std::vector<SweepPoint>& points);
+
+/// Returns a message for each point whose scores cover only some of the classes, or whose means only some of its runs.
+std::vector<std::string> coverage_notes(const std::vector<SweepPoint>& points);
 
 /// Returns a message for each score that names the best point, and the points that do not differ significantly from it.
 std::vector<std::string> significance_notes(const Sweep& sweep, const std::vector<SweepPoint>& points);

@@ -87,7 +87,8 @@ std::optional<double> t_test_p_value(const std::vector<double>& differences) {
 std::string eval_setup(const SweepRun& run, const json& summary) {
   const json scores = summary.value("scores", json::object());
   std::string setup;
-  for (const char* name : {"extractor_hash", "modes_total", "samples", "averaged_at"})
+  for (const char* name :
+       {"extractor_hash", "modes_total", "samples", "averaged_at", "classes_generated", "classes_real"})
     setup += json_text(scores.value(name, json())) + " ";
   for (const auto& [key, value] : run.at)
     if (key == "data.path") setup += format_setting(value);
@@ -279,6 +280,7 @@ struct PointRuns {
     ++point.runs;
     scores.push_back(summary.value("scores", json::object()));
     point.features = features_of(scores);
+    if (point.classes.empty()) point.classes = partial_classes_text(scores.back());
     for (const auto& [name, value] : values_of(summary)) values[name][run.seed] = value;
     const bool has_score =
         std::ranges::any_of(kScores, [&](const ScoreKind& score) { return values[score.key].contains(run.seed); });
@@ -393,6 +395,19 @@ std::string sweep_table(const Sweep& sweep, const std::vector<SweepPoint>& point
   return format_table(rows);
 }
 
+std::vector<std::string> coverage_notes(const std::vector<SweepPoint>& points) {
+  std::vector<std::string> messages;
+  for (const SweepPoint& point : points) {
+    const std::string prefix = point.at.empty() ? "" : line_of(point, "") + ": ";
+    if (!point.classes.empty()) messages.push_back(prefix + point.classes);
+    for (const SweepPoint::Value& value : point.values)
+      if (std::ssize(value.by_seed) < point.runs)
+        messages.push_back(fmt::format("{}{} is the mean over {} of {} runs; the others lack it", prefix, value.name,
+                                       value.by_seed.size(), point.runs));
+  }
+  return messages;
+}
+
 std::vector<std::string> significance_notes(const Sweep& sweep, const std::vector<SweepPoint>& points) {
   std::vector<std::string> messages;
   bool has_multiple_tests = false;
@@ -418,8 +433,10 @@ json sweep_json(const std::vector<SweepPoint>& points) {
     json entry = {{"runs", point.runs}, {"failed", point.failed}, {"at", json::object()}};
     for (const auto& [key, value] : point.at) entry["at"][key] = value;
     if (!point.features.empty()) entry["features"] = point.features;
+    if (!point.classes.empty()) entry["classes"] = point.classes;
     for (const auto& value : point.values) {
       entry[value.name] = {{"mean", value.mean}};
+      if (std::ssize(value.by_seed) < point.runs) entry[value.name]["runs"] = value.by_seed.size();
       if (value.by_seed.size() > 1) entry[value.name]["deviation"] = value.stddev;
       if (value.p) entry[value.name]["p"] = *value.p;
     }
@@ -474,12 +491,15 @@ std::string sweep_csv(const std::vector<SweepPoint>& points) {
     text += fmt::format(",{0},{0}_deviation{1}", name, tested.contains(name) ? "," + name + "_p" : "");
   const bool has_features = !features_of_points(points).empty();
   if (has_features) text += ",features";
+  const bool has_notes = !coverage_notes(points).empty();
+  if (has_notes) text += ",note";
   for (const SweepPoint& point : points) {
     text += "\n";
     for (const auto& [key, value] : point.at) text += (value.is_null() ? "" : csv_cell(format_setting(value))) + ",";
     text += fmt::format("{},{}", point.runs, point.failed);
     for (const std::string& name : names) text += csv_cells_of(point.find(name), tested.contains(name));
     if (has_features) text += "," + csv_cell(point.features);
+    if (has_notes) text += "," + csv_cell(fmt::format("{}", fmt::join(coverage_notes({point}), "; ")));
   }
   return text + "\n";
 }
@@ -522,6 +542,7 @@ std::string latex_comments(const std::vector<SweepPoint>& points, bool unequal) 
       "% Dagger: not tested, usually because there are too few common seeds.\n";
   if (const std::string features = features_of_points(points); !features.empty())
     text += fmt::format("% Features of the scores: {}.\n", features);
+  for (const std::string& note : coverage_notes(points)) text += fmt::format("% {}.\n", one_line(note));
   return text;
 }
 
@@ -666,7 +687,8 @@ std::string sweep_page(const Sweep& sweep, const std::vector<SweepPoint>& points
   if (const auto lines = lines_of(sweep, points); lines.size() > 1 && has_numeric_x(sweep, points))
     body += legend(lines);
   body += chart_grid(charts);
-  for (const auto& messages : {failure_points(sweep, points), significance_notes(sweep, points)})
+  for (const auto& messages :
+       {coverage_notes(points), failure_points(sweep, points), significance_notes(sweep, points)})
     for (const std::string& message : messages) body += html("<p>{}.</p>\n", message);
   return html_page(sweep.name, body + html("<pre>{}</pre>\n", sweep_table(sweep, points)));
 }
