@@ -368,12 +368,15 @@ std::vector<Site> remote_sites(const std::vector<DatasetMetadata>& all) {
   return sites;
 }
 
-std::vector<DatasetMetadata> served_sites(const std::string& folder) {
+std::vector<DatasetMetadata> served_sites(const std::string& folder) try {
   std::vector<DatasetMetadata> sites;
   if (const std::string text = RunFolder::sites_of(folder); !text.empty())
     for (const nlohmann::json& site : parse_json(text))
       sites.push_back(DatasetMetadata::from_json(site.get<std::string>()));
   return sites;
+} catch (const json::exception&) {
+  fail(ErrorCode::kData, "{}, the list of the run's sites, is damaged; restore it from a backup",
+       Folder(folder) / ".sites");
 }
 
 DataSource open_data(const Settings& settings, const Frontend& frontend) {
