@@ -54,14 +54,15 @@ std::string name_of(const std::string& key) { return key.substr(key.rfind('.') +
 
 /// Returns the value that `text` stands for in "key=text", for a key whose type is that of `fallback`. The text is
 /// TOML, except that a string needs no quotes. `origin` names it in syntax errors.
-json parse_assigned_text(const std::string& text, const json& fallback, const std::string& origin) {
+json parse_assigned_text(const std::string& text, const json& fallback, bool is_verbatim, const std::string& origin) {
   const bool quoted = text.size() > 1 && text.front() == text.back() && (text[0] == '"' || text[0] == '\'');
   if (fallback.is_string() && !quoted) return text;
   try {
     const json table = parse_toml("value = " + text, origin);
     if (table.size() == 1) return table["value"];  // With a line break, the text could define further keys.
   } catch (const Error&) {
-    const bool must_be_toml = quoted || fallback.is_array() || fallback.is_object();
+    const bool is_list_of_names = is_verbatim && text.find(',') != text.npos;  // such as "a, b","c"
+    const bool must_be_toml = (quoted && !is_list_of_names) || fallback.is_array() || fallback.is_object();
     if (must_be_toml) throw;
     const double number = parse_double(text);  // ".5" is a number, but not valid TOML.
     if (fallback.is_number() && !std::isnan(number)) return number;
@@ -212,6 +213,8 @@ struct Settings::Impl {
     return *std::find_if(options.begin(), options.end(), [&](const Option& option) { return option.key == key; });
   }
 
+  bool is_verbatim(const std::string& key) const { return !withdrawn.contains(key) && option(key).is_verbatim; }
+
   const Value& find(const std::string& key) const {
     const auto found = values.find(key);
     if (found == values.end()) unknown(key, "");
@@ -248,7 +251,7 @@ struct Settings::Impl {
   /// Returns the value in the canonical form of its key. Throws Error(kUsage) if it has the wrong type.
   json checked(const std::string& key, json value, const std::string& where) const {
     const json& model = find(key).fallback;
-    if (!option(key).is_verbatim) expand_paths(value);
+    if (!is_verbatim(key)) expand_paths(value);
     return SettingValue(option(key), std::move(value), where).take_as(model);
   }
 
@@ -371,7 +374,8 @@ void Settings::set(std::string_view assignment, const std::string& origin) {
   const std::string text = trimmed(assignment.substr(equals + 1));
   if (!has(key)) return impl_->put(key, text, origin);  // Unknown or ignored.
 
-  impl_->put(key, parse_assigned_text(text, impl_->find(key).fallback, origin + " " + key), origin);
+  impl_->put(key, parse_assigned_text(text, impl_->find(key).fallback, impl_->is_verbatim(key), origin + " " + key),
+             origin);
 }
 
 void Settings::set_integer(const std::string& key, int64_t value) { impl_->put(key, value, ""); }

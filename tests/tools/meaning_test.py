@@ -256,7 +256,9 @@ class Names(Case):
     def test_evaluation_data_with_other_classes(self):
         run = self.train("cat", "dog")
         np.savez("other.npz", x=noise(12, 8, 8), y=["cat", "Dog"] * 6)
-        self.assertIn('only the generator has "dog"', self.agon(f"eval {run} --data other.npz --extractor random --samples 4"))
+        self.assertIn('only the generator has "dog"', self.agon(f"eval {run} --data other.npz --extractor random --samples 4", 3))
+        self.agon(f"sample {run} --count 4 --out fake.npz")
+        self.agon("eval fake.npz --data other.npz --extractor random")
         self.assertNotIn("warning", self.agon(f"eval {run} --data data.npz --extractor random --samples 4"))
 
 
@@ -391,7 +393,9 @@ class Pixels(Case):
         self.agon("data convert ct.npy soft.safetensors --window -160:240")
         self.agon(f"train --data lung.safetensors --workers 1 --out run {FAST} algorithm.batch_size=2")
         evaluate = "eval run --extractor random --samples 4 --data"
-        self.assertIn("the window is -1000:400 in the run's training data, but -160:240", self.agon(f"{evaluate} soft.safetensors"))
+        self.assertIn("the window is -1000:400 in the run's training data, but -160:240", self.agon(f"{evaluate} soft.safetensors", 3))
+        self.assertIn("the scores also measure that the window", self.agon(f"{evaluate} soft.safetensors --window -160:240"))
+        self.assertNotIn("the window is", self.agon(f"{evaluate} ct.npy --window -1000:400"))
         self.assertNotIn("warning", self.agon(f"{evaluate} lung.safetensors"))
         os.rename("soft.safetensors", "lung-test.safetensors")
         self.assertIn("but -160:240 in its test split", self.agon("data info lung.safetensors"))

@@ -20,7 +20,6 @@
 #include "engine/io/files.h"
 #include "engine/nn/graph/model_hub.h"
 #include "engine/text.h"
-#include "kernels/runtime/log.h"
 #include "tools/app/errors.h"
 #include "tools/app/outputs.h"
 #include "tools/app/sample/samples.h"
@@ -48,14 +47,41 @@ Settings eval_settings(const EvalArguments& arguments) {
   return settings;
 }
 
-/// Warns if the real data have other classes than the generator, or other pixels than the data of its run.
-void warn_about_other_data(const std::string& run, const SamplingSpec& spec, const Dataset& real) {
-  if (!run.empty())
-    warn_about_pixels(spec.pixels, "the run's training data", real.pixel_info().released(), real.name());
-  if (const std::string message = class_difference(spec.class_names, "the generator", real.class_names(), real.name(),
-                                                   /*subset_is_fine=*/false);
-      !message.empty())
-    log_warning("warning: {}", message);
+/// Throws Error(kData) if the generator and the `real` data share some classes, and each has others too. Samples are
+/// drawn only of the shared classes, so a class that is merely spelled differently would count as missing.
+void check_classes_match(const SamplingSpec& spec, const Dataset& real) {
+  const auto is_real = [&](const std::string& name) {
+    return std::ranges::count(real.class_names(), name, utf8_text) > 0;
+  };
+  const std::string difference =
+      class_difference(spec.class_names, "the generator", real.class_names(), real.name(), /*subset_is_fine=*/true);
+  if (!difference.empty() && std::ranges::any_of(spec.class_names, is_real))
+    fail(ErrorCode::kData, "{}; to score all classes as they are, write samples with agon sample, and evaluate these",
+         difference);
+}
+
+/// Throws Error(kData) if the `real` data have another window than the data of the run, so that equal pixels mean other
+/// values, unless the user has given the window. Prints the other differences, which the scores rightly measure.
+void check_pixels_match(const SamplingSpec& spec, const Dataset& real, const EvalArguments& arguments,
+                        const Frontend& frontend) {
+  const auto differences = [&](const PixelInfo& of_run, const PixelInfo& of_real) {
+    return pixel_differences(of_run, "the run's training data", of_real, real.name());
+  };
+  const PixelInfo pixels = real.pixel_info().released();
+  const bool is_window_given = std::ranges::any_of(
+      arguments.reading, [](const std::string& assignment) { return assignment.starts_with("data.window="); });
+  if (spec.pixels.window && pixels.window && !is_window_given) {
+    PixelInfo with_other_window = spec.pixels;
+    with_other_window.window = pixels.window;
+    if (!differences(spec.pixels, with_other_window).empty())
+      fail(ErrorCode::kData,
+           "the window is {0} in the run's training data, but {1} in {2}, which would distort the scores; read or "
+           "convert "
+           "the data with --window {0}, or, if they have other units, confirm their window with --window {1}",
+           window_text(*spec.pixels.window), window_text(*pixels.window), real.name());
+  }
+  for (const std::string& difference : differences(spec.pixels, pixels))
+    frontend.print("agon: the scores also measure that {}\n", difference);
 }
 
 /// Holds the statistics of real features in the format of pytorch-fid.
@@ -235,7 +261,8 @@ Scores evaluate(const EvalArguments& arguments, const Frontend& frontend) {
   }
   if (!generator) load_generator();
   check_comparable(data.train, generator->spec());
-  warn_about_other_data(run_folder_of(arguments.source), generator->spec(), data.train);
+  check_classes_match(generator->spec(), data.train);
+  if (!run_folder_of(arguments.source).empty()) check_pixels_match(generator->spec(), data.train, arguments, frontend);
   const DataSource real = rescale(data, generator->spec().units);
   generator->set_conditions(detail::conditions_of(real.test ? *real.test : real.train, generator->spec()));
   Evaluator evaluator(device, settings, real, progress.extractor_watch(), /*fallback_folder=*/"", scope);

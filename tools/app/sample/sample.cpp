@@ -170,9 +170,9 @@ std::pair<int32_t, double> parse_attribute_item(const std::string& item, const s
 }
 
 /// Parses the value of --attributes, "NAME=VALUE,...", and returns the values by the attribute's index in `info`.
-/// Throws Error(kUsage) for an unknown name or an invalid value, and warns about values beyond the training range.
-std::map<int64_t, double> parse_attributes(const std::string& text, const AnnotationInfo& info,
-                                           const Frontend& frontend) {
+/// Throws Error(kUsage) for an unknown name or an invalid value. A value beyond the training range is invalid, because
+/// the samples would carry a label that they do not show.
+std::map<int64_t, double> parse_attributes(const std::string& text, const AnnotationInfo& info) {
   std::map<int64_t, double> values;
   const std::vector<std::string> names = info.attribute_names();
   for (const std::string& item : split_names(text)) {
@@ -183,8 +183,9 @@ std::map<int64_t, double> parse_attributes(const std::string& text, const Annota
       fail(ErrorCode::kUsage, "--attributes has \"{}\", expected {}={}", item, attribute.name,
            attribute.is_number ? "NUMBER" : "0 or 1");
     if (value < attribute.low || value > attribute.high)
-      frontend.print("agon: warning: {} is {:g}, but the training data have only {:g} to {:g}\n", attribute.name, value,
-                     attribute.low, attribute.high);
+      fail(ErrorCode::kUsage,
+           "--attributes sets {} to {:g}, but the generator has learned only {} to {}; choose a value in that range",
+           attribute.name, value, attribute.low, attribute.high);
     // Attributes such as site=A and site=B one-hot encode the same column, so only one of them may be set.
     const std::string column = attribute.name.substr(0, attribute.name.find('=') + 1);  // "site=", or empty
     const bool sets_one_hot = value == 1 && !column.empty();
@@ -435,7 +436,7 @@ void translate_into(const std::string& out, SampleArguments arguments, const Fro
   const std::shared_ptr<Device> device = open_device(arguments.device);
   Generator generator = open_translator(device, arguments, frontend);
   SamplingSpec spec = as_written(generator.spec(), arguments);
-  parse_attributes(arguments.attributes, spec.annotations, frontend);  // Only validates --attributes.
+  parse_attributes(arguments.attributes, spec.annotations);  // Only validates --attributes.
   if (!arguments.layout.empty())
     fail(ErrorCode::kUsage, "translated images keep the folders of their inputs; remove --layout");
   const SampleOutput output{.path = out};
@@ -544,7 +545,7 @@ Generator open_for_sampling(std::shared_ptr<Device> device, const SampleArgument
       open_generator(std::move(device), arguments.source, frontend, /*mean=*/false, !arguments.no_teacher);
   if (asks_for_classes(arguments)) generator.set_attempts(kAttemptsOnRequest);
   const SamplingSpec& spec = generator.spec();
-  generator.fix_attributes(parse_attributes(arguments.attributes, spec.annotations, frontend));
+  generator.fix_attributes(parse_attributes(arguments.attributes, spec.annotations));
   if (arguments.conditions.empty()) return generator;
   if (spec.condition_channels == 0)
     fail(ErrorCode::kUsage, "--conditions is set, but {} was trained without gan.condition_channels; remove it",

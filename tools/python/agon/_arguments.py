@@ -12,12 +12,24 @@ from ._data import is_path
 from ._errors import UsageError
 
 _SEPARATORS = {"size": "x", "window": ":", "classes": ","}  # size=(48, 64) is --size 48x64
+_QUOTES = ("'", '"')
 _READ_KEYS = {key.split(".")[1]: key for key in _core.read_keys()}
 _READ_KEYS["pattern"] = _READ_KEYS.pop("images")  # The argument `images` is the dataset itself.
 
 
-def encode(word: Any) -> bytes:
-    """Return a path or a string as the bytes that the engine expects."""
+def encode(path: Any) -> bytes:
+    """Return what may be a path as the bytes that the engine expects, with a leading ~ expanded."""
+    return os.path.expanduser(encode_text(path))
+
+
+def quoted_name(name: str) -> str:
+    """Return `name` as an item of a list such as `--classes`: in double quotes, if it needs them."""
+    is_plain = name and name == name.strip() and not set(name) & set(',"')
+    return name if is_plain else '"' + name.replace('"', '""') + '"'
+
+
+def encode_text(word: Any) -> bytes:
+    """Return a string as the bytes that the engine expects, unchanged."""
     encoded = os.fsencode(word)
     if b"\0" in encoded:
         raise UsageError(f"expected an argument without null characters, got {word!r}")
@@ -41,7 +53,8 @@ def fill(struct: Any, *keywords: Mapping[str, Any]) -> Any:
         elif name not in fields:
             raise UsageError(f"unknown option {name!r}; expected one of {', '.join(sorted(fields))}")
         elif name in _READ_KEYS:
-            struct.read_with(encode(f"{_READ_KEYS[name]}={_to_text(name, value)}"))
+            text = _to_text(name, value)  # An assignment would lose the quotes around it, unless it is a TOML string.
+            struct.read_with(encode(f"{_READ_KEYS[name]}={_to_toml(text) if text.startswith(_QUOTES) else text}"))
         elif name == "plugin":
             for file in value if isinstance(value, (list, tuple)) else [value]:
                 _core.load_plugin(encode(file))
@@ -75,7 +88,7 @@ def _set_field(struct: Any, name: str, value: Any) -> None:
     if isinstance(default, str):
         if not (text := _to_text(name, value)):
             raise UsageError(f"{name} is empty, expected a value")
-        return setattr(struct, name, encode(text))
+        return setattr(struct, name, encode_text(text) if name == "label" else encode(text))
     kind = bool if isinstance(default, bool) else float if name == "minutes" else int
     try:
         if kind is float or kind(value) == value or kind is int and isinstance(value, str):
@@ -115,7 +128,7 @@ def _unknown(name: str, known: list[str]) -> UsageError:
 
 def _to_text(name: str, value: Any) -> str:
     if name in _SEPARATORS and isinstance(value, (list, tuple)):
-        return _SEPARATORS[name].join(map(str, value))
+        return _SEPARATORS[name].join(quoted_name(str(item)) for item in value)
     return os.fsdecode(value) if is_path(value) else str(value).lower() if _is_bool(value) else str(value)
 
 

@@ -16,7 +16,7 @@ from collections.abc import Callable
 from typing import IO, Any, TypeVar
 
 from . import _core
-from ._arguments import encode
+from ._arguments import encode_text
 from ._data import Data
 from ._errors import BY_EXIT_CODE, RunError
 
@@ -123,7 +123,7 @@ class Child:
 
     def __init__(self, words: list[str], resources: contextlib.ExitStack, monitor: Monitor | None = None) -> None:
         """Start the process. It stops if `monitor` returns True or raises, and `resources` are closed when it has ended."""
-        self._command = [encode(word) for word in (PROGRAM, *words)]
+        self._command = [encode_text(word) for word in (PROGRAM, *words)]
         self._started: queue.SimpleQueue[subprocess.Popen[str] | OSError] = queue.SimpleQueue()
         self._output = ""
         self._failure: BaseException | None = None

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Literal, Union
 import numpy as np
 
 from . import _core, _engine
-from ._arguments import encode, fill
+from ._arguments import encode, encode_text, fill, quoted_name
 from ._data import Data, as_array, is_path, to_data
 from ._errors import DataError, UsageError
 from ._outputs import AuditResult, Projection, Samples, Scores, Status
@@ -43,7 +43,7 @@ class Generator:
     """Represents a trained generator on the disk, at `path`. Create one with `load()` or `from_pretrained()`."""
 
     def __init__(self, path: PathLike) -> None:
-        self.path = pathlib.Path(os.fsdecode(path)).absolute()
+        self.path = pathlib.Path(os.path.expanduser(os.fsdecode(path))).absolute()
         self._data = Data()
 
     def __repr__(self) -> str:
@@ -60,7 +60,7 @@ class Generator:
         Raises:
             DataError: If the model cannot be had, is corrupt, or is not a generator of agon.
         """
-        if not os.path.exists(name_or_path):
+        if not os.path.exists(encode(name_or_path)):
             name_or_path = os.fsdecode(_engine.execute(_core.download_model, encode(name_or_path), data=Data()))
         generator = Generator(name_or_path)
         generator._describe()  # Validates the file.
@@ -78,7 +78,7 @@ class Generator:
         Raises:
             UsageError: If `folder` holds a run or, without `force`, files of these names that agon did not write.
         """
-        _engine.execute(_core.save_model, encode(self.path), encode(folder), encode(description), bool(with_teacher), data=self._data, force=force)
+        _engine.execute(_core.save_model, encode(self.path), encode(folder), encode_text(description), bool(with_teacher), data=self._data, force=force)
 
     def _describe(self) -> dict[str, Any]:
         return json.loads(_engine.execute(_core.model_config, encode(self.path), data=self._data, silent=True))
@@ -258,7 +258,7 @@ class Generator:
             AuditError: If the verdict is "fail", or at least `fail_on`. Nothing is written then.
         """
         return self._audit(_core.release, images, labels, eval_data, dict(options, samples=samples, fail_on=fail_on),
-                           encode(folder), encode(description), bool(with_teacher))
+                           encode(folder), encode_text(description), bool(with_teacher))
 
     def _audit(self, call: Any, images: Any, labels: Any, eval_data: Any, options: dict[str, Any], *more: bytes | bool) -> AuditResult:
         if images is None and eval_data is not None:
@@ -360,7 +360,7 @@ def load(path: PathLike) -> Any:
 
 
 def _attribute_text(attributes: Mapping[str, float] | None) -> str:
-    return ",".join(f"{name}={float(value)!r}" for name, value in (attributes or {}).items())
+    return ",".join(f"{quoted_name(str(name))}={float(value)!r}" for name, value in (attributes or {}).items())
 
 
 def _label_choices(labels: Any) -> list[str]:

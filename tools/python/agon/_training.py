@@ -214,7 +214,7 @@ def join(server: str, images: Any, labels: Any = None, *, trust_server: bool = F
     options.update(trust_server=trust_server, name=name, cert=cert, key=key, ca=ca, metrics=metrics, check=check)
     with contextlib.ExitStack() as resources:
         data = resources.enter_context(_as_file(to_data(images, labels)))
-        folder = os.path.abspath(os.fsdecode(out)) if out else _default_site_folder(name, cert, data[1] if data else "")
+        folder = os.path.abspath(os.fsdecode(encode(out))) if out else _default_site_folder(name, cert, data[1] if data else "")
         return Site(_engine.Child(["join", server, *data, *to_flags(options), "--out", folder, "--json"], resources), folder)
 
 
@@ -222,7 +222,7 @@ def _default_site_folder(name: str | None, cert: PathLike | None, data: str) -> 
     """Return a folder for a site without `out`, named as `agon join` names it."""
     dataset = os.path.basename(os.path.abspath(data)).removesuffix(".safetensors")
     name = name or (pathlib.Path(os.fsdecode(cert)).stem if cert else f"{socket.gethostname()}-{dataset}")
-    return os.path.abspath(f"{os.environ.get('XDG_STATE_HOME') or os.path.expanduser('~/.local/state')}/agon/sites/{name}")
+    return os.path.abspath(f"{os.path.expanduser(os.environ.get('XDG_STATE_HOME') or '~/.local/state')}/agon/sites/{name}")
 
 
 def _source_and_keys(config: Config, *presets: Any) -> tuple[list[str], Mapping[str, Any]]:
@@ -266,7 +266,7 @@ def _run_folder(out: PathLike | None, resumes: bool) -> Iterator[pathlib.Path]:
     if out is not None:
         if not os.fspath(out):
             raise UsageError("out is empty, expected the path of a folder")
-        yield pathlib.Path(os.fsdecode(out)).absolute()
+        yield pathlib.Path(os.fsdecode(encode(out))).absolute()
         return
     if resumes:
         raise UsageError("resume=True needs the folder of the run; pass it as out")
