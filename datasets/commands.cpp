@@ -23,6 +23,7 @@
 #include "datasets/standard/listing.h"
 #include "datasets/warnings.h"
 #include "engine/io/folder.h"
+#include "engine/io/output_check.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 
@@ -44,10 +45,11 @@ class PackedDraft {
   /// Writes `splits`, a RawSource or a DataSource, in place of any earlier draft, and returns them memory-mapped. The
   /// results of earlier calls stay valid.
   DataSource write(const auto& splits) {
+    check_ = {};
     if (splits.test)  // The user has not named this file, so it must not be a link to elsewhere.
       test_path_ = Folder::holding(train_path_) / test_sibling(fs::path(train_path_).filename());
     else
-      check_no_test_split(train_path_, source_);
+      check_ = OutputCheck(train_path_, [this] { check_no_test_split(train_path_, source_); });
     test_file_.reset();  // Release the test file's lock before waiting for the training file's, to avoid a deadlock.
     DataSource data{.train = write_and_map(train_file_.emplace(train_path_), splits.train, "train")};
     if (splits.test) data.test = write_and_map(test_file_.emplace(test_path_), *splits.test, "test");
@@ -82,6 +84,7 @@ class PackedDraft {
   const std::string train_path_;
   std::string test_path_;  // empty without a test split
   const std::string source_;
+  OutputCheck check_;
   std::optional<AtomicFile> train_file_;
   std::optional<AtomicFile> test_file_;
 };
@@ -424,17 +427,23 @@ std::string review_advice_lines(const Index& index) {
 
 using SplitsBySite = std::map<std::string, RawSplit>;
 
+/// Formats a cell of a table of class counts, for the column of the class `name`.
+std::string count_cell(int64_t count, const std::string& name) {
+  const auto letters = std::ranges::count_if(name, [](unsigned char c) { return (c & 0xc0) != 0x80; });
+  return fmt::format(" {:>{}}", count, std::max<int64_t>(8, letters));
+}
+
 /// Formats the split sizes and class counts of each site as a table. `all` holds the images of all sites together.
 std::string site_count_table(const RawSource& all, const SplitsBySite& train_splits, const SplitsBySite& test_splits) {
   std::string table = fmt::format("{:<20} {:>8} {:>8}", "site", "test", "train");
-  for (const std::string& name : all.train.class_names) table += fmt::format(" {:>8.8}", name);
+  for (const std::string& name : all.train.class_names) table += fmt::format(" {:>8}", name);
   int64_t left_out = all.test ? all.test->count : 0;
   for (const auto& [site, train] : train_splits) {
     const int64_t test_count = test_splits.contains(site) ? test_splits.at(site).count : 0;
     left_out -= test_count;
     table += fmt::format("\n{:<20} {:>8} {:>8}", site, test_count, train.count);
     for (int32_t label = 0; label < std::ssize(train.class_names); ++label)
-      table += fmt::format(" {:>8}", std::ranges::count(train.labels, label));
+      table += count_cell(std::ranges::count(train.labels, label), train.class_names[label]);
   }
   if (left_out > 0) table += fmt::format("\nleft out {} test images that belong to none of these sites", left_out);
   return table + "\n";
@@ -448,12 +457,12 @@ void write_site_files(const std::string& folder, const SplitsBySite& train_split
     splits_by_file[site + ".safetensors"] = &train;
     if (test_splits.contains(site)) splits_by_file[test_sibling(site + ".safetensors")] = &test_splits.at(site);
   }
+  AtomicFileGroup draft(folder);  // Its lock keeps other splits out, so the check comes after it.
   std::error_code ignored;
   for (const fs::directory_entry& entry : fs::directory_iterator(folder, ignored))
     if (entry.path().extension() == ".safetensors" && !splits_by_file.contains(entry.path().filename()))
       fail(ErrorCode::kUsage, "{} would be mistaken for part of this split: remove it or choose another folder",
            entry.path().string());
-  AtomicFileGroup draft(folder);
   for (const auto& [name, split_of_file] : splits_by_file) {
     const RawSplit& images = *split_of_file;
     const bool is_train = train_splits.contains(fs::path(name).stem());
@@ -568,11 +577,11 @@ void preview(const Dataset& data, const std::string& path, int64_t per_class) {
 /// Formats each worker's class counts as a table.
 static std::string class_table(const Dataset& data, const Partition& partition) {
   std::string text = fmt::format("{:>8} {:>8}", "worker", "samples");
-  for (int64_t c = 0; c < data.classes(); ++c) text += fmt::format(" {:>8.8}", data.class_name(c));
+  for (int64_t c = 0; c < data.classes(); ++c) text += fmt::format(" {:>8}", data.class_name(c));
   const auto counts = partition.class_counts(data.labels(), data.classes());
   for (size_t n = 0; n < partition.shards.size(); ++n) {
     text += fmt::format("\n{:>8} {:>8}", n, partition.shards[n].size());
-    for (size_t c = 0; c < static_cast<size_t>(data.classes()); ++c) text += fmt::format(" {:>8}", counts[n][c]);
+    for (int64_t c = 0; c < data.classes(); ++c) text += count_cell(counts[n][c], data.class_name(c));
   }
   return text + "\n";
 }
@@ -581,12 +590,12 @@ std::string split(const Dataset& data, const std::string& folder, int64_t worker
   const Partition parts = partition_groups(data, workers, options);
   if (folder.empty()) return class_table(data, parts);
   const auto name = [](int64_t worker) { return fmt::format("worker-{}.safetensors", worker); };
+  AtomicFileGroup draft(folder);  // Its lock keeps other splits out, so the check comes after it.
   // A leftover shard of an earlier, larger split would be mistaken for part of this one.
   std::error_code ignored;
   if (fs::exists(fs::path(folder) / name(workers), ignored))
     fail(ErrorCode::kUsage, "{} holds the shards of more than {} workers: remove them or choose another folder", folder,
          workers);
-  AtomicFileGroup draft(folder);
   for (int64_t n = 0; n < workers; ++n)
     write_packed(draft.path(name(n)), data, fmt::format("train, worker {} of {}", n, workers), &parts.shards[n]);
   draft.commit();

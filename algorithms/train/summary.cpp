@@ -7,6 +7,7 @@
 
 #include "algorithms/checkpoint/run_files.h"
 #include "algorithms/core/options.h"
+#include "algorithms/core/plugins.h"
 #include "algorithms/generator/teacher.h"
 #include "algorithms/plan/plan.h"
 #include "engine/comm/transport.h"
@@ -37,6 +38,7 @@ nlohmann::json Summary::to_json() const {
   if (!site_steps.empty()) json["site_steps"] = site_steps;
   if (!comm_stats.has_all_steps()) json["steps_are_partial"] = true;
   if (!left_out.empty()) json["workers_left_out"] = left_out;
+  if (!code_hash.empty()) json["code_hash"] = code_hash;
   if (best) json["best"] = *best;
   if (!collapse.empty()) json.update({{"collapse", collapse}, {"has_degraded", has_degraded}});
   return with_format(FileKind::kRunSummary, std::move(json));
@@ -70,6 +72,7 @@ Summary detail::summarize(TrainContext& context, const GeneratorWeights& generat
   summary.parameters = parameter_counts(context);
   summary.comm_stats = context.world().comm_stats();
   summary.weights_hash = weights_hash(generator);
+  summary.code_hash = code_hash(context.config().algorithm.name);
   summary.device = fmt::format("{}: {}", context.device()->name(), context.device()->description());
   summary.transport = context.world().transport().name();
   return summary;

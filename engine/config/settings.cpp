@@ -12,6 +12,7 @@
 #include "engine/config/toml.h"
 #include "engine/text.h"
 #include "kernels/error.h"
+#include "kernels/runtime/home_folder.h"
 
 namespace agon {
 namespace {
@@ -51,19 +52,34 @@ std::string name_of(const std::string& key) { return key.substr(key.rfind('.') +
 
 /// Returns the value that `text` stands for in "key=text", for a key whose type is that of `fallback`. The text is
 /// TOML, except that a string needs no quotes. `origin` names it in syntax errors.
-json parse_assigned_text(const std::string& text, const json& fallback, const std::string& origin) {
+json parse_assigned_text(const std::string& text, const json& fallback, bool is_verbatim, const std::string& origin) {
   const bool quoted = text.size() > 1 && text.front() == text.back() && (text[0] == '"' || text[0] == '\'');
   if (fallback.is_string() && !quoted) return text;
   try {
     const json table = parse_toml("value = " + text, origin);
     if (table.size() == 1) return table["value"];  // With a line break, the text could define further keys.
   } catch (const Error&) {
-    const bool must_be_toml = quoted || fallback.is_array() || fallback.is_object();
+    const bool is_list_of_names = is_verbatim && text.find(',') != text.npos;  // such as "a, b","c"
+    const bool must_be_toml = (quoted && !is_list_of_names) || fallback.is_array() || fallback.is_object();
     if (must_be_toml) throw;
     const double number = parse_double(text);  // ".5" is a number, but not valid TOML.
     if (fallback.is_number() && !std::isnan(number)) return number;
   }
   return text;  // It may be a word such as auto. Otherwise the check of its type rejects it.
+}
+
+/// Applies expand_home() to each string in `value`, and to each of the alternatives in a string such as "a.csv|b.csv".
+void expand_paths(json& value) {
+  if (value.is_structured())
+    for (json& item : value) expand_paths(item);
+  if (!value.is_string()) return;
+  const auto text = value.get<std::string>();
+  std::string expanded;
+  for (size_t begin = 0, end = 0; end < text.size(); begin = end + 1) {
+    end = std::min(text.find('|', begin), text.size());
+    expanded += (begin > 0 ? "|" : "") + expand_home(text.substr(begin, end - begin));
+  }
+  value = expanded;
 }
 
 /// Holds the structs that were parsed from one Settings object. A copy starts empty.
@@ -195,6 +211,8 @@ struct Settings::Impl {
     return *std::find_if(options.begin(), options.end(), [&](const Option& option) { return option.key == key; });
   }
 
+  bool is_verbatim(const std::string& key) const { return !withdrawn.contains(key) && option(key).is_verbatim; }
+
   const Value& find(const std::string& key) const {
     const auto found = values.find(key);
     if (found == values.end()) unknown(key, "");
@@ -230,6 +248,7 @@ struct Settings::Impl {
   /// Returns the value in the canonical form of its key. Throws Error(kUsage) if it has the wrong type.
   json checked(const std::string& key, json value, const std::string& where) const {
     const json& model = find(key).fallback;
+    if (!is_verbatim(key)) expand_paths(value);
     return SettingValue(option(key), std::move(value), where).take_as(model);
   }
 
@@ -287,6 +306,7 @@ void Settings::declare(const std::vector<Option>& options) {
     const bool is_word = fallback.is_string() && std::isfinite(option.range.min);
     const auto [entry, is_new] = impl_->values.try_emplace(
         option.key, Impl::Value{.fallback = is_word ? json(0) : fallback, .current = fallback});
+    if (is_new && !option.is_verbatim) expand_paths(entry->second.current);
     if (is_new) continue;
     // The key is declared again. Keep a value that was set, and otherwise take the new default.
     Impl::Value& value = entry->second;
@@ -348,7 +368,8 @@ void Settings::set(std::string_view assignment, const std::string& origin) {
   const std::string text = trimmed(assignment.substr(equals + 1));
   if (!has(key)) return impl_->put(key, text, origin);  // Unknown or ignored.
 
-  impl_->put(key, parse_assigned_text(text, impl_->find(key).fallback, origin + " " + key), origin);
+  impl_->put(key, parse_assigned_text(text, impl_->find(key).fallback, impl_->is_verbatim(key), origin + " " + key),
+             origin);
 }
 
 void Settings::set_integer(const std::string& key, int64_t value) { impl_->put(key, value, ""); }
@@ -464,6 +485,10 @@ OrWord<double> Keys::number_or(std::initializer_list<const char*> words, const c
 
 std::string Keys::text(const char* key, const char* fallback, const char* description) const {
   return choice(key, fallback, {}, description);
+}
+
+std::string Keys::verbatim(const char* key, const char* fallback, const char* description) const {
+  return value({.key = key, .value = "", .description = description, .is_verbatim = true}, fallback);
 }
 
 json Keys::list(const char* key, const char* description) const { return value({key, "", description}, json::array()); }

@@ -16,6 +16,7 @@
 #include "algorithms/train/run_folder.h"
 #include "datasets/formats/report.h"
 #include "datasets/held_out.h"
+#include "datasets/name_list.h"
 #include "datasets/read_options.h"
 #include "datasets/sites.h"
 #include "datasets/synthetic/synthetic.h"
@@ -26,6 +27,7 @@
 #include "engine/nn/graph/model_hub.h"
 #include "engine/text.h"
 #include "kernels/error.h"
+#include "kernels/runtime/home_folder.h"
 #include "tools/app/format.h"
 #include "tools/app/sample_files.h"
 
@@ -46,7 +48,7 @@ constexpr const char* kSiteReading = "reading.toml";
 /// Returns the path of the dataset with a bare name such as "mnist", or "" if it is not found.
 std::string find_data(const std::string& name) {
   std::vector<fs::path> folders{"", "data"};
-  if (const char* folder = std::getenv("AGON_DATA"); folder && *folder) folders.emplace_back(folder);
+  if (const char* folder = std::getenv("AGON_DATA"); folder && *folder) folders.emplace_back(expand_home(folder));
   std::error_code ignored;
   for (const fs::path& folder : folders)
     for (const std::string& candidate : {name, name + ".safetensors"})
@@ -163,7 +165,7 @@ void locate_tables(Settings& settings) {
     settings.set_text("data.root", absolute_data_path(root));
   for (const char* key : {"data.labels", "data.attributes"}) {
     const std::string text = settings.text(key);  // FILE:COLUMN
-    const std::string table = text.substr(0, text.rfind(':'));
+    const std::string table = text.substr(0, column_colon(text));
     if (path_exists(table) && fs::path(table).has_extension())
       settings.set_text(key, absolute_data_path(table) + text.substr(table.size()));
   }
@@ -366,12 +368,15 @@ std::vector<Site> remote_sites(const std::vector<DatasetMetadata>& all) {
   return sites;
 }
 
-std::vector<DatasetMetadata> served_sites(const std::string& folder) {
+std::vector<DatasetMetadata> served_sites(const std::string& folder) try {
   std::vector<DatasetMetadata> sites;
   if (const std::string text = RunFolder::sites_of(folder); !text.empty())
     for (const nlohmann::json& site : parse_json(text))
       sites.push_back(DatasetMetadata::from_json(site.get<std::string>()));
   return sites;
+} catch (const json::exception&) {
+  fail(ErrorCode::kData, "{}, the list of the run's sites, is damaged; restore it from a backup",
+       Folder(folder) / ".sites");
 }
 
 DataSource open_data(const Settings& settings, const Frontend& frontend) {

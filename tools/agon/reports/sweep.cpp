@@ -6,6 +6,7 @@
 #include "datasets/read_options.h"
 #include "engine/checkpoint/checkpoint_files.h"
 
+#include <fmt/ranges.h>
 #include <CLI/CLI.hpp>
 #include <algorithm>
 #include <array>
@@ -14,7 +15,10 @@
 #include <filesystem>
 #include <memory>
 #include <optional>
+#include <span>
 
+#include "algorithms/checkpoint/code_history.h"
+#include "algorithms/core/plugins.h"
 #include "algorithms/plan/plan.h"
 #include "algorithms/presets/presets.h"
 #include "algorithms/presets/upgrade_config.h"
@@ -24,6 +28,7 @@
 #include "engine/text.h"
 #include "kernels/error.h"
 #include "kernels/runtime/cache_folder.h"
+#include "kernels/runtime/home_folder.h"
 #include "tools/agon/commands/commands.h"
 #include "tools/agon/commands/options.h"
 #include "tools/app/costs.h"
@@ -148,29 +153,62 @@ struct SweptRun {
   bool selected = true;  ///< False if --only excludes the run; existing results are still reported.
   std::optional<json> summary = {};
   std::optional<std::string> failure = {};
-  bool interrupted = false;  ///< A signal has stopped its training.
+  bool interrupted = false;     ///< A signal has stopped its training.
+  bool has_other_code = false;  ///< See has_other_code().
 
   bool is_pending() const { return selected && !summary && !failure; }
 };
 
-/// Loads the summary or failure that an earlier invocation left in the run's folder.
+/// Returns true if the run's folder holds results of other plugins than the loaded ones, or of unknown ones.
+bool has_other_code(const SweptRun& swept) {
+  const Folder folder(swept.folder);
+  const bool has_outcome = has_results(swept.folder) || fs::exists(failure_file(swept.folder)) ||
+                           !Folder(checkpoint_folder(swept.folder)).list(".safetensors").empty();
+  return has_outcome && folder.has("config.toml") &&
+         code_of_run(folder) != code_hash(config_of(swept.settings).algorithm.name);
+}
+
+/// Throws Error(kUsage), which names all of them, if selected `runs` have been trained with other code.
+void check_same_code(std::span<const SweptRun> runs) {
+  std::vector<std::string> folders;
+  for (const SweptRun& swept : runs)
+    if (swept.selected && swept.has_other_code) folders.push_back(shell_quote(swept.folder));
+  if (folders.empty()) return;
+  fail(ErrorCode::kUsage,
+       "{} trained with another build of the plugin, or with one whose hash was not recorded; choose another --out, or "
+       "discard the old results with: rm -r {}",
+       folders.size() == 1 ? "1 run was" : fmt::format("{} runs were", folders.size()), fmt::join(folders, " "));
+}
+
+/// Loads the summary or failure that an earlier invocation left in the run's folder, unless other code has made it.
 void load_previous_result(SweptRun& swept, bool retry) try {
   swept.summary = finished_summary(swept.folder, swept.settings);
-  if (!swept.summary && !retry) swept.failure = failure_of(swept.folder);
+  swept.has_other_code = has_other_code(swept);
+  if (swept.has_other_code)
+    swept.summary.reset();
+  else if (!swept.summary && !retry)
+    swept.failure = failure_of(swept.folder);
 } catch (const Error&) {
+  swept.summary.reset();
   if (swept.selected) throw;
 }
 
 /// Trains or resumes one run, and stores the outcome in `swept`.
 void train_swept_run(SweptRun& swept, SharedData& data, bool quiet) {
-  fs::remove(failure_file(swept.folder));
-  const bool resumes = folder_state(swept.folder) == FolderState::kUnfinished;
   const DataSource& source = data.of(swept.settings);
+  // Another sweep may have used the folder since this one has started, so look at it again, under its lock.
+  const bool is_used = folder_state(swept.folder) != FolderState::kEmpty;
+  const auto record = is_used ? std::make_shared<RunFolder>(swept.folder, /*resume=*/true) : nullptr;
+  load_previous_result(swept, /*retry=*/true);
+  check_same_code({&swept, 1});
+  if (swept.summary) return;
+  fs::remove(failure_file(swept.folder));
   // auto_config() only has world.workers left to fill in, which follows from the sites.
-  const PreparedRun run{.folder = swept.folder,
-                        .settings = auto_config(swept.settings, shape_of(source)),
-                        .resumes = resumes,
-                        .quiet = quiet};
+  PreparedRun run{.folder = swept.folder,
+                  .settings = auto_config(swept.settings, shape_of(source)),
+                  .resumes = is_used,
+                  .quiet = quiet};
+  run.record = record;
   run.check_folder();
   swept.interrupted = train_into(run, source, terminal()).interrupted;
   swept.summary = read_summary(swept.folder);
@@ -226,7 +264,8 @@ void report_results(Sweep sweep, const std::vector<SweptRun>& runs, const SweepA
     print_stdout("{}\n", json_text({{"points", sweep_json(points)}, {"failures", failure_points(sweep, points)}}));
   } else {
     print_stdout("{}", sweep_table(sweep, points));
-    for (const auto& messages : {failure_points(sweep, points), significance_notes(sweep, points)})
+    for (const auto& messages :
+         {coverage_notes(points), failure_points(sweep, points), significance_notes(sweep, points)})
       for (const std::string& message : messages) print_stdout("{}\n", message);
   }
   if (!failures.empty())
@@ -273,7 +312,7 @@ void check_sweep_runs_alone(const SweepArguments& arguments) {
 
 /// Resolves the settings of `run`, and loads its earlier result. `sets` are the user's own overrides.
 SweptRun prepare_swept_run(const SweepRun& run, const SweepArguments& arguments, const std::vector<std::string>& sets) {
-  const SettingsSource source = settings_source(run.preset);
+  const SettingsSource source = settings_source(expand_home(run.preset));
   const std::vector<std::string> assignments =
       applicable_overrides(source.text, source.origin, run.assignments, "the sweep");
   SweptRun swept{.run = run,
@@ -317,13 +356,14 @@ void sweep(SweepArguments arguments) {
   check_run_names(sweep, arguments.only);
   if (arguments.out.empty()) arguments.out = "runs/" + sweep.name;
   for (const char* file : {"sweep.csv", "sweep.tex", "sweep.html"}) Folder(arguments.out).has(file);  // Refuses links.
-  check_results_path(arguments.out + "/sweep", terminal());
+  const std::vector<OutputCheck> checks = check_results_path(arguments.out + "/sweep", terminal());
 
   // Validate all runs before training the first one.
   std::vector<SweptRun> runs;
   for (const SweepRun& run : sweep.runs)
     with_run_context(sweep, run, [&] { runs.push_back(prepare_swept_run(run, arguments, sets)); });
   check_keys_apply(runs);
+  check_same_code(runs);
   SharedData data;
   for (const SweptRun& swept : runs)
     if (swept.is_pending())

@@ -16,6 +16,7 @@
 #include "datasets/float_samples.h"
 #include "datasets/formats/masks.h"
 #include "datasets/held_out.h"
+#include "datasets/name_list.h"
 #include "engine/autograd/inference.h"
 #include "engine/autograd/tape.h"
 #include "engine/io/files.h"
@@ -28,6 +29,7 @@
 #include "engine/text.h"
 #include "kernels/available_cores.h"
 #include "kernels/error.h"
+#include "kernels/runtime/home_folder.h"
 #include "tools/app/errors.h"
 #include "tools/app/format.h"
 #include "tools/app/outputs.h"
@@ -127,7 +129,7 @@ std::vector<int32_t> labels_like_dataset(const Dataset& data, const std::string&
 std::vector<int32_t> labels_of(const std::string& choice, int64_t count, uint64_t seed, const SamplingSpec& spec) {
   std::vector<int32_t> labels(count, 0);
   if (spec.classes == 0) {
-    if (!choice.empty() && choice != "cycle" && !find_dataset(choice))
+    if (!choice.empty() && choice != "cycle" && !find_dataset(expand_home(choice)))
       fail(ErrorCode::kUsage, "--labels {} selects a class, but this generator is unconditional; remove --labels",
            choice);
     return labels;
@@ -144,7 +146,7 @@ std::vector<int32_t> labels_of(const std::string& choice, int64_t count, uint64_
   const bool takes_index = std::ranges::none_of(names, is_numeric_class);
   if (const std::optional<int32_t> index = parse_class_index(choice); takes_index && index) {
     if (*index < spec.classes) return std::vector<int32_t>(count, *index);
-  } else if (const std::optional<DataSource> source = find_dataset(choice)) {
+  } else if (const std::optional<DataSource> source = find_dataset(expand_home(choice))) {
     return labels_like_dataset(source->train, choice, count, seed, spec);
   }
   fail(ErrorCode::kUsage,
@@ -161,17 +163,19 @@ std::pair<int32_t, double> parse_attribute_item(const std::string& item, const s
     if (const std::optional<int32_t> index = index_of_name(trimmed(item.substr(0, equals)), names))
       return {*index, value};
   }
+  std::vector<std::string> spelled;
+  std::ranges::transform(names, std::back_inserter(spelled), quoted_name);
   fail(ErrorCode::kUsage, "--attributes has \"{}\", but the generator has {}", item,
-       names.empty() ? "no attributes; remove it" : fmt::format("the attributes {:.1000}", format_list(names)));
+       names.empty() ? "no attributes; remove it" : fmt::format("the attributes {:.1000}", format_list(spelled)));
 }
 
 /// Parses the value of --attributes, "NAME=VALUE,...", and returns the values by the attribute's index in `info`.
-/// Throws Error(kUsage) for an unknown name or an invalid value, and warns about values beyond the training range.
-std::map<int64_t, double> parse_attributes(const std::string& text, const AnnotationInfo& info,
-                                           const Frontend& frontend) {
+/// Throws Error(kUsage) for an unknown name or an invalid value. A value beyond the training range is invalid, because
+/// the samples would carry a label that they do not show.
+std::map<int64_t, double> parse_attributes(const std::string& text, const AnnotationInfo& info) {
   std::map<int64_t, double> values;
   const std::vector<std::string> names = info.attribute_names();
-  for (const std::string& item : split_list(text)) {
+  for (const std::string& item : split_names(text)) {
     const auto [index, value] = parse_attribute_item(item, names);
     const AnnotationInfo::Attribute& attribute = info.attributes[index];
     const bool is_valid = attribute.is_number ? std::abs(value) < 1e30 : value == 0 || value == 1;
@@ -179,8 +183,9 @@ std::map<int64_t, double> parse_attributes(const std::string& text, const Annota
       fail(ErrorCode::kUsage, "--attributes has \"{}\", expected {}={}", item, attribute.name,
            attribute.is_number ? "NUMBER" : "0 or 1");
     if (value < attribute.low || value > attribute.high)
-      frontend.print("agon: warning: {} is {:g}, but the training data have only {:g} to {:g}\n", attribute.name, value,
-                     attribute.low, attribute.high);
+      fail(ErrorCode::kUsage,
+           "--attributes sets {} to {:g}, but the generator has learned only {} to {}; choose a value in that range",
+           attribute.name, value, attribute.low, attribute.high);
     // Attributes such as site=A and site=B one-hot encode the same column, so only one of them may be set.
     const std::string column = attribute.name.substr(0, attribute.name.find('=') + 1);  // "site=", or empty
     const bool sets_one_hot = value == 1 && !column.empty();
@@ -394,6 +399,7 @@ void write_translations(const std::string& out, const Model& model, SamplingSpec
                         const std::vector<ConditionImage>& images, int64_t count, const std::vector<float>& latents,
                         const std::vector<int32_t>& labels, const Frontend& frontend) {
   spec.condition_channels = 0;  // The files hold only the output.
+  const OutputCheck check = check_sample_folder(out, frontend);
   AtomicFileGroup draft(out);
   std::set<std::string> taken_names;
   for (const ConditionImage& image : images) taken_names.insert(ascii_lower(image.name));
@@ -430,7 +436,7 @@ void translate_into(const std::string& out, SampleArguments arguments, const Fro
   const std::shared_ptr<Device> device = open_device(arguments.device);
   Generator generator = open_translator(device, arguments, frontend);
   SamplingSpec spec = as_written(generator.spec(), arguments);
-  parse_attributes(arguments.attributes, spec.annotations, frontend);  // Only validates --attributes.
+  parse_attributes(arguments.attributes, spec.annotations);  // Only validates --attributes.
   if (!arguments.layout.empty())
     fail(ErrorCode::kUsage, "translated images keep the folders of their inputs; remove --layout");
   const SampleOutput output{.path = out};
@@ -475,13 +481,13 @@ ConditionSource read_conditions(const SampleArguments& arguments, const Sampling
 }
 
 /// Throws Error(kUsage) if `out` cannot be written or would replace an input, or if flags for reading images are given
-/// without --conditions.
-void check_sample_request(const std::string& out, const SampleArguments& arguments, const Frontend& frontend) {
+/// without --conditions. Keep the result until `out` is written.
+OutputCheck check_sample_request(const std::string& out, const SampleArguments& arguments, const Frontend& frontend) {
   check_output_path(out);
   check_not_overwriting(out, generator_file(arguments.source));
   check_not_overwriting(out, arguments.latents);
-  const auto datasets = datasets_of(arguments.source, {arguments.conditions, arguments.labels.front()});
-  check_may_replace(out, frontend, datasets);
+  const auto datasets = datasets_of(arguments.source, {arguments.conditions, expand_home(arguments.labels.front())});
+  OutputCheck check = check_may_replace(out, frontend, datasets);
   const auto grants_access = [&](const std::string& assignment) {
     return std::ranges::count(frontend.rights, assignment) > 0;
   };
@@ -489,6 +495,7 @@ void check_sample_request(const std::string& out, const SampleArguments& argumen
   const bool has_image_flags = !arguments.size.empty() || !std::ranges::all_of(arguments.reading, grants_access);
   if (arguments.conditions.empty() && has_image_flags)
     fail(ErrorCode::kUsage, "--size and the flags that read images apply only to --conditions; remove them");
+  return check;
 }
 
 /// Tells the user which class `label` is, if the value `choice` of --labels has selected it by its index.
@@ -538,7 +545,7 @@ Generator open_for_sampling(std::shared_ptr<Device> device, const SampleArgument
       open_generator(std::move(device), arguments.source, frontend, /*mean=*/false, !arguments.no_teacher);
   if (asks_for_classes(arguments)) generator.set_attempts(kAttemptsOnRequest);
   const SamplingSpec& spec = generator.spec();
-  generator.fix_attributes(parse_attributes(arguments.attributes, spec.annotations, frontend));
+  generator.fix_attributes(parse_attributes(arguments.attributes, spec.annotations));
   if (arguments.conditions.empty()) return generator;
   if (spec.condition_channels == 0)
     fail(ErrorCode::kUsage, "--conditions is set, but {} was trained without gan.condition_channels; remove it",
@@ -644,7 +651,7 @@ SamplingSpec export_onnx(const std::string& source, const std::string& out, cons
   if (std::filesystem::path(out).extension() != ".onnx")
     fail(ErrorCode::kUsage, "--out is {}, expected a name that ends in .onnx", out);
   check_not_overwriting(out, source);
-  check_may_replace(out, frontend);
+  const OutputCheck check = check_may_replace(out, frontend);
   // The source is a teacher, the model of a user's own program, or a built-in generator.
   if (std::filesystem::is_regular_file(source) && SafetensorsFile::open(source).kind() == FileKind::kTeacher) {
     if (is_federated(SafetensorsFile::open(source).metadata("provenance")))
@@ -673,7 +680,7 @@ SamplingSpec export_onnx(const std::string& source, const std::string& out, cons
 }
 
 void sample_into(const std::string& out, const SampleArguments& arguments, const Frontend& frontend) {
-  check_sample_request(out, arguments, frontend);
+  const OutputCheck check = check_sample_request(out, arguments, frontend);
   const bool translates_files = out.ends_with('/') && !arguments.interpolate && holds_image_files(arguments.conditions);
   if (translates_files) return translate_into(out, arguments, frontend);
 
