@@ -152,6 +152,9 @@ ReadOptions read_options(const Keys& keys) {
                                        "Values LOW:HIGH that become black and white in images of more than 8 bits; by "
                                        "default, each file's own window, or else percentiles of the training split. "
                                        "\"each\" takes the percentiles of each file, as is usual for MRI.");
+  options.exact_range = keys.flag("data.exact_range", false,
+                                  "Whether float arrays are scaled by their exact extremes, instead of by a rounded "
+                                  "range; the generator then stores these values of single samples.");
   options.slice_axis = static_cast<int>(
       keys.integer("data.slice_axis", 2, {0, 2}, "Axis (0, 1 or 2) along which NIfTI volumes are cut into images."));
   options.depth = keys.integer("data.depth", 0, {0, 1024},

@@ -21,15 +21,13 @@ std::string SampleUnits::to_json() const {
 SampleUnits SampleUnits::from_json(const std::string& text, int64_t channels, int64_t height, int64_t width,
                                    const std::string& source) {
   if (text.empty()) return {};
-  if (height == 1 && (width > 1 || channels != 2))
-    fail(ErrorCode::kData, "{} is for a table or signals, which agon no longer supports; use the build that wrote it",
-         source);
   try {
     const nlohmann::json json = parse_json(text);
     SampleUnits units;
     json.at("windows").get_to(units.windows);
     json.at("shape").get_to(units.shape);
-    bool valid = std::ssize(units.windows) == channels && units.shape.size() <= 32;
+    const bool is_image_or_point = height > 1 || (width == 1 && channels == 2);
+    bool valid = is_image_or_point && std::ssize(units.windows) == channels && units.shape.size() <= 32;
     for (const auto& [low, high] : units.windows) valid = valid && -FLT_MAX <= low && low <= high && high <= FLT_MAX;
     double size = 1;
     for (const int64_t extent : units.shape) size *= extent > 0 ? static_cast<double>(extent) : 0;

@@ -20,6 +20,7 @@
 #include "datasets/held_out.h"
 #include "datasets/mixed_folder.h"
 #include "datasets/pixel_text.h"
+#include "datasets/rounded_statistics.h"
 #include "engine/io/files.h"
 #include "engine/text.h"
 #include "kernels/error.h"
@@ -228,7 +229,7 @@ DatasetMetadata metadata_of(const Dataset& data) {
                            .checksums = {data.checksum()},
                            .units = units_of(data),
                            .pixels = data.pixel_info(),
-                           .annotations = AnnotationInfo::of(data.annotations(), data.labels()),
+                           .annotations = site_statistics(data.annotations(), data.labels()),
                            .warnings = warning_kinds(data.findings()),
                            .conditions = condition_shape(data)};
   metadata.classes = class_names_of(data);

@@ -70,6 +70,7 @@ set(AGON_DATASET_SOURCES
     datasets/pixel_info.cpp
     datasets/read_options.cpp
     datasets/sample_buffer.cpp
+    datasets/rounded_statistics.cpp
     datasets/sample_units.cpp
     datasets/sites.cpp
     datasets/standard/array_source.cpp

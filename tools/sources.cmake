@@ -12,7 +12,12 @@ set(AGON_RELEASE_SOURCES
     tools/app/release/audit.cpp
     tools/app/release/audit_data.cpp
     tools/app/release/audit_run.cpp
-    tools/app/release/release.cpp)
+    tools/app/release/clearance.cpp
+    tools/app/release/export_onnx.cpp
+    tools/app/release/model_card.cpp
+    tools/app/release/model_folder.cpp
+    tools/app/release/release.cpp
+    tools/app/release/verdicts.cpp)
 
 set(AGON_REPORT_SOURCES
     tools/app/status/sites.cpp

@@ -52,7 +52,7 @@ std::unique_ptr<Shards> upload_shards(const TrainContext& context, const Dataset
   std::vector<float> values = data.annotations().attributes;  // [count, attributes]
   for (size_t i = 0; i < values.size() && !context.gan().is_program; ++i) {
     const AnnotationInfo::Attribute& attribute = info.attributes[i % info.attributes.size()];
-    values[i] = attribute.normalize(std::clamp<double>(values[i], attribute.low, attribute.high));
+    values[i] = attribute.normalize(values[i]);
   }
   shards->set_conditions(std::ssize(info.attributes), values);
   return shards;

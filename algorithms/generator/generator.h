@@ -58,14 +58,15 @@ class Generator {
   Generator& operator=(Generator&&) noexcept;
   ~Generator();
   /// Loads a generator.safetensors. Throws Error(kData) if the file is of another kind, corrupt or inconsistent, or
-  /// if it asks for more memory than its size justifies; see check_untrusted(). Loads its teacher from the same folder,
-  /// and warns if that is missing. Without its teacher, a generator has neither masks nor soft labels.
+  /// if it asks for more memory than its size justifies; see check_untrusted(). With `with_teacher`, its teacher must
+  /// be in the same folder. Without its teacher, a generator has neither masks nor soft labels.
   static Generator open(std::shared_ptr<Device> device, const std::string& path, bool with_teacher = true);
 
   /// Atomically writes a safetensors file with the state_dict of the equivalent torch.nn.Sequential. The keys of a
-  /// mixture start with "members.0.", "members.1.", ..., and its weights are in the metadata entry "mixture".
+  /// mixture start with "members.0.", "members.1.", ..., and its weights are in the metadata entry "mixture". It holds
+  /// the rounded_statistics() of the attributes.
   void save(const std::string& path) const;
-  /// Atomically writes an ONNX model. Throws Error(kUsage) if a layer cannot be exported.
+  /// Atomically writes an ONNX model, with further `metadata`. Throws Error(kUsage) if ONNX cannot hold it.
   ///
   /// Inputs, each only if the generator takes it:
   ///   noise      [n, latent]
@@ -75,7 +76,7 @@ class Generator {
   ///   image      [n, C, H, W] in [-1, 1]; H and W follow those of an image condition, if the layers allow it
   ///   mask       [n, classes - 1, H, W], if the generator draws masks itself. A pixel belongs to the class with the
   ///              largest value, or to the background if none is above 0.
-  void save_onnx(const std::string& path) const;
+  void save_onnx(const std::string& path, const std::map<std::string, std::string>& metadata = {}) const;
 
   /// Returns the description.
   const SamplingSpec& spec() const { return spec_; }
@@ -113,6 +114,8 @@ class Generator {
   void set_conditions(ConditionSource conditions) { spec_.conditions = std::move(conditions); }
   /// Fixes attributes, by index, for all further samples. The others are drawn; see AnnotationInfo::draw().
   void fix_attributes(std::map<int64_t, double> values) { fixed_attributes_ = std::move(values); }
+  /// Draws all further attributes from their rounded_statistics(), as the generator of a saved file does.
+  void round_attribute_statistics();
   /// Returns the latent vectors and attributes that sample() uses for `labels` [count], `seed` and kSampling.
   Latents draw_latents(const std::vector<int32_t>& labels, uint64_t seed);
   /// Makes sample number i use row i of `latents` instead of random values. There must be a row for every sample that

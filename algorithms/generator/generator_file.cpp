@@ -7,6 +7,7 @@
 
 #include "algorithms/generator/generator.h"
 #include "algorithms/generator/teacher.h"
+#include "datasets/rounded_statistics.h"
 #include "engine/io/folder.h"
 #include "engine/io/safetensors.h"
 #include "engine/nn/graph/layer_list.h"
@@ -15,7 +16,6 @@
 #include "engine/nn/graph/onnx_export.h"
 #include "engine/nn/graph/torch_layout.h"
 #include "engine/text.h"
-#include "kernels/runtime/log.h"
 
 namespace agon {
 namespace {
@@ -82,12 +82,6 @@ SamplingSpec read_sampling_spec(const SafetensorsFile& file, int64_t chunk_value
   spec.classes = metadata_integer(file, "classes", 0, 1 << 24);
   spec.class_names = file.names("class_names");
   spec.provenance = file.metadata("provenance");
-  if (const nlohmann::json recorded = try_parse_json(spec.provenance);
-      recorded.contains("/privacy/epsilon"_json_pointer)) {
-    log_warning("warning: {} claims differential privacy, which agon no longer has; nothing made from it claims any",
-                path);
-    spec.provenance.clear();
-  }
   spec.pixels = PixelInfo::from_json(file.metadata("pixels"), path);
   spec.annotations = AnnotationInfo::from_json(file.metadata("annotations"), path);
   spec.has_teacher = !file.metadata("teacher").empty();
@@ -170,12 +164,12 @@ Generator Generator::open(std::shared_ptr<Device> device, const std::string& pat
   const std::string teacher_file =
       with_teacher && generator.spec_.has_teacher ? Folder::holding(path) / kTeacherFile : "";
   if (!teacher_file.empty()) {
-    std::error_code ignored;
-    if (std::filesystem::exists(teacher_file, ignored))
-      teacher = std::make_shared<Teacher>(Teacher::open(generator.device_, teacher_file));
-    else
-      log_warning("warning: {} is missing, so samples get no {}; copy it from the generator's run", teacher_file,
-                  generator.spec_.annotations.mask_values.empty() ? "soft labels" : "masks");
+    if (std::error_code ignored; !std::filesystem::exists(teacher_file, ignored))
+      fail(ErrorCode::kData,
+           "{} is missing, which gives the samples their {}; copy it from the generator's run. To do without it, pass "
+           "--no-teacher to agon sample, or use the model that agon export {} --out FOLDER/ writes",
+           teacher_file, generator.spec_.annotations.mask_values.empty() ? "labels" : "masks", shell_quote(path));
+    teacher = std::make_shared<Teacher>(Teacher::open(generator.device_, teacher_file));
   }
   generator.set_teacher(std::move(teacher));
   if (generator.teacher_ && SafetensorsFile::open(teacher_file).metadata("provenance") != generator.spec_.provenance)
@@ -184,11 +178,13 @@ Generator Generator::open(std::shared_ptr<Device> device, const std::string& pat
   return generator;
 }
 
+void Generator::round_attribute_statistics() { spec_.annotations = rounded_statistics(spec_.annotations); }
+
 void Generator::save(const std::string& path) const {
   ModelMetadata metadata{{"latent", std::to_string(spec_.latent)},
                          {"classes", std::to_string(spec_.classes)},
                          {"class_names", json_text(spec_.class_names)},
-                         {"annotations", spec_.annotations.to_json()},
+                         {"annotations", rounded_statistics(spec_.annotations).to_json()},
                          {"provenance", spec_.provenance}};
   metadata.merge(describe_model(*spec_.network));
   if (spec_.iterations_planned > 0)
@@ -213,7 +209,7 @@ void Generator::save(const std::string& path) const {
   write_model_file(path, FileKind::kGenerator, *spec_.network, members, metadata);
 }
 
-void Generator::save_onnx(const std::string& path) const {
+void Generator::save_onnx(const std::string& path, const std::map<std::string, std::string>& metadata) const {
   OnnxGraph graph;
   const OnnxShapes shapes = onnx_shapes(spec_.network, weights());
   std::vector<std::string> inputs;
@@ -248,18 +244,16 @@ void Generator::save_onnx(const std::string& path) const {
     return graph.node("Slice", {image_and_mask, list(begin), list(end), list(1)});
   };
   if (mask_channels > 0) image = slice_channels(0, colors);
-  if (const std::string text = spec_.annotations.to_json(); !text.empty()) graph.metadata("annotations", text);
-  // Clamp pixels to [-1, 1] as images() does, unless a final tanh already keeps them there.
-  const bool has_pixels = spec_.units.empty() && !shape.flat();
-  if (has_pixels && spec_.network->final_activation() != Activation::kTanh)
-    image = graph.node(
-        "Clip", {image, graph.constant("black", {}, std::vector{-1.f}), graph.constant("white", {}, std::vector{1.f})});
+  if (const std::string text = rounded_statistics(spec_.annotations).to_json(); !text.empty())
+    graph.metadata("annotations", text);
+  if (spec_.units.empty() && !shape.flat()) image = clip_pixels(graph, *spec_.network, image);
   std::vector<int64_t> sizes = shapes.outputs.front();
   sizes.front() = colors;
   graph.output("image", image, sizes);
   sizes.front() = mask_channels;
   if (mask_channels > 0) graph.output("mask", slice_channels(colors, shape.channels), sizes);
   add_onnx_run_metadata(graph, spec_);
+  for (const auto& [key, value] : metadata) graph.metadata(key, value);
   graph.write(path);
 }
 

@@ -68,7 +68,7 @@ void Teacher::save(const std::string& path, const std::string& provenance) const
                    {{"task", task}, {"layers", model_.network().layer_list()}, {"provenance", provenance}});
 }
 
-void Teacher::save_onnx(const std::string& path) const {
+void Teacher::save_onnx(const std::string& path, const std::map<std::string, std::string>& metadata) const {
   const OnnxShapes shapes = onnx_shapes(model_.shared_network(), weights_);
   OnnxGraph graph;
   graph.input("image", shapes.inputs.front());
@@ -79,6 +79,7 @@ void Teacher::save_onnx(const std::string& path) const {
     graph.output("soft_labels", graph.node("Softmax", {softened}), {task_.classes});
   }
   if (task_.mask_channels > 0) graph.output("mask", outputs.front(), shapes.outputs.front());
+  for (const auto& [key, value] : metadata) graph.metadata(key, value);
   graph.write(path);
 }
 

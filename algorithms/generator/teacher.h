@@ -1,5 +1,6 @@
 #pragma once
 
+#include <map>
 #include <span>
 #include <string>
 #include <vector>
@@ -30,10 +31,10 @@ class Teacher {
   /// Atomically writes a safetensors file with the names and layouts of PyTorch's state_dict. It
   /// will load only beside a generator of the same `provenance`; see SamplingSpec.
   void save(const std::string& path, const std::string& provenance) const;
-  /// Atomically writes an ONNX model.
+  /// Atomically writes an ONNX model with `metadata`.
   ///   input    `image` [n, C, H, W] in [-1, 1]
   ///   outputs  `soft_labels` [n, classes] if the task has classes, and the logits `mask` [n, M, H, W] if it has masks
-  void save_onnx(const std::string& path) const;
+  void save_onnx(const std::string& path, const std::map<std::string, std::string>& metadata = {}) const;
 
   /// Returns what the teacher predicts: classes, masks or both.
   const SupervisedTask& task() const { return task_; }

@@ -101,6 +101,9 @@ std::string upgrade_config(const std::string& text, const std::string& origin, C
     for (const char* key : {"images", "conditions"}) table["data"].emplace(key, "");
   erase_removed_keys(table);
 
+  // A run without this key has scaled its float arrays by their exact extremes.
+  if (use != ConfigUse::kStart && table.contains("/data/window"_json_pointer))
+    table["data"].emplace("exact_range", true);
   const bool has_plugins = !stored.value("/run/plugins"_json_pointer, json()).empty();
   if (const json name = stored.value("/algorithm/name"_json_pointer, json());
       name.is_string() && !has_plugins && use != ConfigUse::kInspect)

@@ -55,6 +55,7 @@ struct ReadOptions {
   bool flip = false;                 ///< each image also occurs mirrored
   std::string paired;                ///< "left" or "right": the half of each file that is the condition; "no"; or empty
   std::vector<int32_t> mask_ignore;  ///< values or mask_color()s of pixels that are not annotated
+  bool exact_range = false;          ///< do not round a range of float samples that is computed from the data
   bool keep_burned_in_text = false;  ///< read DICOM images that declare identifying text in their pixels
   std::string root;                  ///< folder or archive at which the paths of a table begin; empty: its own folder
   bool follow_links = false;         ///< symbolic links may lead out of the dataset's folder

@@ -125,11 +125,9 @@ class SameAsTheCommandLine(Case):
         self.assertIn("not exactly those", str(other["reasons"]))
 
     def test_a_request_for_privacy_is_refused(self):
-        for request in {"privacy_epsilon": 3}, {"target_epsilon": 3}, {"summaries": "a.safetensors"}, {"config": {"privacy": {"epsilon": 3}}}:
-            with self.assertRaisesRegex(agon.UsageError, "differential privacy, which has been removed"):
+        for request in {"privacy_epsilon": 3}, {"target_epsilon": 3}, {"epsilon": 3}, {"config": {"privacy": {"epsilon": 3}}}:
+            with self.assertRaisesRegex(agon.UsageError, "privacy"):
                 train(IMAGES, LABELS, **request)
-        with self.assertRaisesRegex(agon.UsageError, "differential privacy, which has been removed"):
-            agon.summarize(IMAGES, LABELS, out="a.safetensors")
 
     def test_arrays_that_are_used_in_place(self):
         test = make_data(30, seed=1)
@@ -395,6 +393,18 @@ class Generators(Case):
 
         run = train(IMAGES, masks=(IMAGES[:, 0] > 127).astype(np.uint8), teacher_steps=20)
         self.assertEqual((run.sample_arrays(2).masks.shape, run.sample_arrays(2, teacher=False).masks), ((2, 8, 8), None))
+
+    def test_nothing_leaves_against_an_audit(self):
+        run = train(IMAGES, LABELS)
+        copies = np.concatenate([IMAGES, run.sample(120, seed=1)[0]]), np.tile(LABELS, 2)
+        audit = {"steps": 10, "samples": 120, "threads": 1, "extractor": "none"}
+        self.assertEqual(run.audit(*copies, **audit).verdict, "fail")
+        for write, path, more in (run.export, "g.onnx", {}), (run.save_pretrained, "model", {}), (run.release, "release", audit):
+            with self.assertRaisesRegex(agon.AuditError, "copy training images"):
+                write(path, **more)
+            self.assertFalse(os.path.exists(path))
+            write(path, allow_leaks=True, **more)
+            self.assertIn(b"allowed_leaks", pathlib.Path(path if path == "g.onnx" else f"{path}/config.json").read_bytes())
 
     def test_save_pretrained_and_from_pretrained(self):
         run = train(IMAGES, LABELS, teacher_steps=20)

@@ -22,11 +22,13 @@
 #include "engine/config/toml.h"
 #include "engine/io/safetensors.h"
 #include "engine/nn/graph/layer_list.h"
+#include "engine/nn/graph/model_file.h"
+#include "engine/nn/graph/onnx_export.h"
 #include "engine/nn/graph/torch_layout.h"
+#include "kernels/open_device.h"
 #include "tests/support/data_files.h"
 #include "tests/support/penalty.h"
 #include "tests/support/python.h"
-#include "tools/app/sample/sample.h"
 
 namespace agon {
 namespace export_test {
@@ -651,10 +653,10 @@ void write_case(const SavedCase& c, const std::string& folder) {
   saved.find_singular_vectors();
   Model(saved).save(folder + "/model.safetensors");
   std::ofstream(folder + "/layers.json") << c.layers;
-  std::string printed;
-  app::export_onnx(folder, folder + "/model.onnx", {.write = [&](const std::string& text) { printed += text; }});
+  const OnnxGraph graph = onnx_model(network, read_model_file(folder + "/model.safetensors", *network, /*prefix=*/""));
+  graph.write(folder + "/model.onnx");
   if (!c.signature.empty()) {
-    EXPECT_EQ(printed, c.signature);
+    EXPECT_EQ(graph.signature(), c.signature);
   }
 
   const Model model = load_model(device, folder + "/model.safetensors");
@@ -672,6 +674,16 @@ void write_case(const SavedCase& c, const std::string& folder) {
   write(takes_any_size ? "required-large" : "large", 2, 4, 0, 0);
   write(takes_any_size ? "required-odd" : "odd", 4, 1, 3, 1);
   write("small", 1, 1, 0, -1);
+}
+
+TEST(OnnxGraph, RefusesAModelOfTwoGibibytes) {
+  const std::vector<float> block(size_t{1} << 24);  // 64 MiB
+  OnnxGraph graph;
+  for (int i = 0; i < 32; ++i)
+    graph.node("Identity", {graph.constant(graph.unique_name(), {std::ssize(block)}, block)});
+  const ScratchFolder folder;
+  EXPECT_THROW(graph.write(folder / "large.onnx"), Error);
+  EXPECT_FALSE(std::filesystem::exists(folder / "large.onnx"));
 }
 
 TEST(OnnxRuntime, ComputesTheSameForEverySavedNetwork) {

@@ -256,7 +256,7 @@ class Releases(Case):
         # A weaker audit does not undo that.
         self.assertIn("that verdict stands", self.agon(f"audit run {AUDIT}"))
         self.assertIn("that verdict stands", self.agon(f"release run --out refused {AUDIT}", 5))
-        self.assertIn("verdict is fail", self.agon("export run --out model/"))
+        self.assertIn("verdict is fail", self.agon("export run --out model/", 5))
         os.remove("run/verdict.json")
         self.assertIn("Too few samples", self.agon(f"audit run {AUDIT}"))
         self.assertFalse([name for name in os.listdir() if "refused" in name])

@@ -378,8 +378,8 @@ class TrainingTest(Case):
         self.agon(f"{train} generator.init_from=run discriminator.init_from=run --out next")
         max(pathlib.Path("run/checkpoints").iterdir()).unlink()
         os.remove("run/teacher.safetensors")
-        self.assertNotIn("masks", self.sample("--count 2"))
-        self.assertIn("teacher.safetensors is missing, so samples get no masks", self.stderr)
+        self.assertNotIn("masks", self.sample("--count 2 --no-teacher"))
+        self.agon("sample run --count 2 --out x.npz", 3, "teacher.safetensors is missing, which gives the samples their masks")
         self.agon("train --resume run --quiet")
         self.assertEqual(pathlib.Path("run/teacher.safetensors").read_bytes(), whole)
 

@@ -21,7 +21,6 @@ import numpy as np  # noqa: E402
 BUILD = Path(sys.argv.pop(1)).absolute()
 AUDIT = "--steps 10 --samples 100 --max-workers 0 --extractor none --threads 1"
 TRAIN = "train --iterations 2 --device cpu --quiet --set run.threads=1"
-CLAIM = {"epsilon": 0.5, "delta": 1e-5, "unit": "image"}
 RANDOM = np.random.default_rng(0)
 
 
@@ -65,35 +64,17 @@ class Case(unittest.TestCase):
         return json.loads(done.stdout.splitlines()[-1]) if "--json" in words else done.stdout + done.stderr
 
 
-class Claims(Case):
-    def test_an_earlier_claim_of_privacy_improves_no_verdict(self):
+class Verdicts(Case):
+    def test_the_test_split_is_searched_if_the_training_images_are_unknown(self):
         images, labels = noise(200, 8, 8), np.arange(200) % 2
         np.savez("data.npz", images=images, labels=labels)
         self.agon(f"{TRAIN} run.evaluate_every=0 --data data.npz --hold-out no --workers 1 --out run")
         self.agon("sample run --count 100 --out samples.npy")
         np.savez("copied.npz", images=images, labels=labels, test_images=np.load("samples.npy")[..., 0], test_labels=labels[:100])
         tensors, metadata = read_tensors("run/generator.safetensors")
-        recorded = json.loads(metadata.pop("provenance"))
-
-        def verdict(provenance, data):
-            write_tensors("g.safetensors", tensors, {**metadata, "provenance": json.dumps(provenance) if provenance else ""})
-            said = self.agon(f"release g.safetensors --data {data} {AUDIT} --fail-on review --out release", 5)  # It draws samples.npy again.
-            return said.split("verdict is ")[1].split(":")[0]
-
-        claimed, private = {**recorded, "privacy": CLAIM}, {**recorded, "privacy": CLAIM, "data": []}
-        # Without unseen images, membership is not measured.
-        self.assertEqual([verdict(one, "data.npz") for one in (recorded, None, claimed, private)], ["review"] * 4)
-        # Without a record of the training images, the test split is searched for copies too.
-        self.assertEqual([verdict(one, "copied.npz") for one in (None, private)], ["fail"] * 2)
-
-        np.savez("copies.npz", images=np.concatenate([images, np.load("samples.npy")[..., 0]]), labels=np.arange(300) % 2)
-        self.assertIn("verdict is fail", self.agon(f"release run --data copies.npz {AUDIT} --out release", 5))
-        write_tensors("run/generator.safetensors", tensors, {**metadata, "provenance": json.dumps(claimed)})
-        self.agon("sample run --count 2 --out x.safetensors")
-        self.assertNotIn(b"epsilon", Path("x.safetensors").read_bytes())
-        self.agon("release run --out release", 5)
-        os.remove("run/verdict.json")
-        self.agon(f"release run --data copies.npz {AUDIT} --out release", 5)  # The audit finds the copies again.
+        write_tensors("g.safetensors", tensors, {**metadata, "provenance": ""})
+        for data, verdict in ("data.npz", "review"), ("copied.npz", "fail"):  # The release draws samples.npy again.
+            self.assertIn(f"verdict is {verdict}", self.agon(f"release g.safetensors --data {data} {AUDIT} --fail-on review --out release", 5))
 
     def test_fewer_samples_improve_no_verdict(self):
         random = np.random.default_rng(1)
@@ -126,12 +107,19 @@ class Teachers(Case):
 
     def test_a_teacher_that_memorizes_is_not_released(self):
         self.train("run", contrast=0, count=60, steps=400)
-        result = self.agon(f"release run --unseen unseen.npz --out release {AUDIT} --json")
+        result = self.agon(f"audit run --unseen unseen.npz {AUDIT} --json")
         self.assertGreater(result["membership"]["teacher"]["auc"], 0.7)
         self.assertIn(("review", "An attack on the teacher reveals"), [(one["verdict"], one["text"][:32]) for one in result["reasons"]])
+        self.agon(f"release run --with-teacher --out release {AUDIT}")  # This audit cannot attack the teacher.
         self.assertNotIn("teacher.safetensors", os.listdir("release"))
-        self.assertIn("was left out, because it may leak", Path("release/README.md").read_text())
+        self.assertIn("left out, because an attack on the teacher reveals", Path("release/README.md").read_text())
         self.assertNotIn("missing", self.agon("sample release --count 2 --out x.npz"))
+
+        self.agon("export run --with-teacher --out model/")
+        self.assertNotIn("teacher.safetensors", os.listdir("model"))
+        self.assertIn("attack on the teacher", self.agon("export run/teacher.safetensors --out teacher.onnx", 5))
+        self.agon("export run/teacher.safetensors --out teacher.onnx --allow-leaks")
+        self.assertIn(b"allowed_leaks", Path("teacher.onnx").read_bytes())
 
         # The training images with soft labels leak them too.
         real = np.load("run.npz")
@@ -162,7 +150,11 @@ class Teachers(Case):
             for words in "export run --out other/", f"release run --out other {AUDIT}", f"audit run {AUDIT}":
                 self.assertIn(says, self.agon(words, 3))
         os.remove("run/teacher.safetensors")
+        for words in "sample run --count 2 --out x.npz", f"audit run {AUDIT}":
+            self.assertIn("teacher.safetensors is missing", self.agon(words, 3))
+        self.agon("sample run --count 2 --out x.npz --no-teacher")
         self.agon("export run --out model/")
+        self.agon("sample model --count 2 --out x.npz")
         self.assertNotIn("teacher.safetensors", os.listdir("model"))
 
         tensors, metadata = read_tensors("release/model.safetensors")

@@ -288,11 +288,12 @@ std::vector<std::string> read_like_run(const std::string& source, const std::str
   if (folder.empty() && !path_exists(site_file)) return assignments;
   const std::string config = folder.empty() ? site_file.string() : Folder(folder) / "config.toml";
   const json recorded = parse_toml(read_text(config), config);
-  const json run = recorded.value("data", json::object());
+  json run = recorded.value("data", json::object());
+  if (run.is_object()) run.emplace("exact_range", true);  // as in upgrade_config()
   const bool is_run_data = is_dataset_of_run(data, run);
   // Other datasets take over only the keys about pixels and the split, not those about files and labels.
-  const std::set<std::string> for_any_data = {"size",       "resize", "channels", "window",
-                                              "slice_axis", "depth",  "crops",    "hold_out"};
+  const std::set<std::string> for_any_data = {"size",  "resize", "channels", "window",     "slice_axis",
+                                              "depth", "crops",  "hold_out", "exact_range"};
   std::vector<std::string> merged;
   for (const Settings::Option& option : read_keys())
     if (const std::string name = option.key.substr(option.key.find('.') + 1);
@@ -502,7 +503,9 @@ Generator generator_of_checkpoint(const Device& device, const std::string& file,
     const DataSource data = open_data(settings, frontend);
     Trainer trainer(settings, data);
     trainer.resume_from(file);
-    return mean ? mean_generator(trainer) : trainer.generator();
+    Generator generator = mean ? mean_generator(trainer) : trainer.generator();
+    generator.round_attribute_statistics();
+    return generator;
   } catch (const Error& error) {
     const std::string latest = Folder(run) / "generator.safetensors";
     const bool lacks_data = error.code() == ErrorCode::kData || !settings.missing_right().empty();

@@ -23,9 +23,9 @@
 #include "datasets/read_options.h"
 #include "datasets/sites.h"
 #include "engine/nn/graph/model_hub.h"
-#include "engine/parts.h"
 #include "engine/text.h"
 #include "tools/app/errors.h"
+#include "tools/app/release/export_onnx.h"
 #include "tools/app/release/release.h"
 #include "tools/app/sample/evaluate.h"
 #include "tools/app/sample/latents.h"
@@ -348,23 +348,24 @@ void bind_commands(nb::module_& module) {
       return json_text(result.to_json());
     });
   });
-  module.def("export_onnx", [](const Frontend& frontend, const std::string& source, const std::string& out) {
-    released(&frontend, [&] { export_onnx(source, out, frontend); });
-  });
+  module.def("export_onnx",
+             [](const Frontend& frontend, const std::string& source, const std::string& out, bool allow_leaks) {
+               released(&frontend, [&] { export_onnx(source, out, {.allow_leaks = allow_leaks}, frontend); });
+             });
   module.def("project", [](const Frontend& frontend, const ProjectArguments& arguments) {
     return released(&frontend, [&] { return json_text(project(arguments, frontend)); });
   });
   module.def("release", [](const Frontend& frontend, const AuditArguments& arguments, const std::string& folder,
-                           const std::string& description, bool with_teacher) {
+                           const std::string& description, bool with_teacher, bool allow_leaks) {
     return released(&frontend, [&] {
       const ReleaseResult result =
-          release(arguments, folder, {description, with_teacher}, cli::write_audit_page, frontend);
+          release(arguments, folder, {description, {with_teacher, allow_leaks}}, cli::write_audit_page, frontend);
       return json_text(result.to_json());
     });
   });
   module.def("save_model", [](const Frontend& frontend, const std::string& source, const std::string& folder,
-                              const std::string& description, bool with_teacher) {
-    released(&frontend, [&] { save_model(source, folder, {description, with_teacher}, frontend); });
+                              const std::string& description, bool with_teacher, bool allow_leaks) {
+    released(&frontend, [&] { save_model(source, folder, {description, {with_teacher, allow_leaks}}, frontend); });
   });
   module.def("download_model", [](const Frontend& frontend, const std::string& name) {
     const std::string file = released(&frontend, [&] { return download_model(name).weights; });
@@ -372,7 +373,7 @@ void bind_commands(nb::module_& module) {
   });
   module.def("model_config", [](const Frontend& frontend, const std::string& source) {
     return released(&frontend, [&] {
-      return json_text(model_config(open_generator(open_device("cpu"), source, frontend).spec()));
+      return json_text(model_config(open_for_sharing(open_device("cpu"), source, frontend).spec()));
     });
   });
   module.def("report_page", [](const Frontend& frontend, const std::string& folder) {
@@ -398,8 +399,6 @@ NB_MODULE(_core, module) {  // NOLINT(performance-unnecessary-value-param): nano
     return names;
   });
   module.def("load_plugin", [](const std::string& file) { released(nullptr, [&] { load_plugin(file); }); });
-  module.def("fail_without_privacy",
-             [](const std::string& what) { released(nullptr, [&] { fail_without_privacy(what); }); });
   module.def("keys", keys);
   module.def("has_preset", [](const std::string& name) { return agon::has_preset(name); });
   module.def("provenance", provenance);

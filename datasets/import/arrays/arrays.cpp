@@ -21,6 +21,7 @@
 #include "datasets/import/arrays/array_annotations.h"
 #include "datasets/import/masks/mask_decoder.h"
 #include "datasets/pixel_text.h"
+#include "datasets/rounded_statistics.h"
 #include "engine/io/checksum.h"
 #include "engine/text.h"
 #include "kernels/error.h"
@@ -258,14 +259,17 @@ std::vector<Window> float_windows(const std::vector<Window>& ranges, const Eleme
     if (axes.is_image() && fills_half && std::ranges::all_of(ranges, fills_quarter))
       return for_all_channels(usual, "the usual range of float images");
   }
+  // A generator stores its windows, and each extreme is a value of one sample.
+  std::vector<Window> windows = ranges;
+  if (!options.exact_range) std::ranges::transform(ranges, windows.begin(), rounded_outward);
   std::vector<std::string> texts;
   for (size_t c = 0; c < std::min<size_t>(ranges.size(), 8); ++c)
-    texts.push_back(fmt::format("{:g} to {:g}", ranges[c].low, ranges[c].high));
+    texts.push_back(fmt::format("{:g} to {:g}", windows[c].low, windows[c].high));
   info.window_is_from_data = true;
   findings.push_back(
       {Finding::kPixels, fmt::format("Each channel's range, computed from the data, is scaled to [-1, 1]: {}{}.",
                                      fmt::join(texts, ", "), ranges.size() > texts.size() ? ", ..." : "")});
-  return ranges;
+  return windows;
 }
 
 /// Sets up each split to decode its samples as float32 in [-1, 1]. Throws Error(kUsage) if `options` ask for another

@@ -85,7 +85,13 @@ std::vector<std::string> add_to_onnx(OnnxGraph& graph, const Network& network, c
   return outputs;
 }
 
-OnnxGraph onnx_model(const std::shared_ptr<const Network>& network, const GeneratorWeights& weights) {
+std::string clip_pixels(OnnxGraph& graph, const Network& network, const std::string& image) {
+  if (network.outputs().size() == 1 && network.final_activation() == Activation::kTanh) return image;
+  const auto bound = [&](float value) { return graph.constant(graph.unique_name(), {}, std::vector{value}); };
+  return graph.node("Clip", {image, bound(-1), bound(1)});
+}
+
+OnnxGraph onnx_model(const std::shared_ptr<const Network>& network, const GeneratorWeights& weights, bool has_pixels) {
   std::set<std::string> taken{""};
   if (network->takes_labels()) taken.insert("label");
   for (const Network::Node& node : network->nodes())
@@ -106,7 +112,8 @@ OnnxGraph onnx_model(const std::shared_ptr<const Network>& network, const Genera
   for (size_t i = 0; i < network->inputs(); ++i)
     graph.input(inputs.emplace_back(claim(is_plain_generator ? "noise" : values[i].name)), shapes.inputs[i]);
   if (network->takes_labels()) graph.input("label", {}, /*integers=*/true);
-  const std::vector<std::string> results = add_to_onnx(graph, *shapes.network, weights, inputs);
+  std::vector<std::string> results = add_to_onnx(graph, *shapes.network, weights, inputs);
+  if (has_pixels) results.front() = clip_pixels(graph, *network, results.front());
   for (size_t i = 0; i < outputs.size(); ++i) {
     std::string name = values[outputs[i]].name;
     if (is_plain_generator)

@@ -22,9 +22,15 @@ OnnxShapes onnx_shapes(const std::shared_ptr<const Network>& network, const Gene
 std::vector<std::string> add_to_onnx(OnnxGraph& graph, const Network& network, const GeneratorWeights& weights,
                                      std::vector<std::string> inputs, const std::string& prefix = "");
 
+/// Clips `image`, the first output of `network`, to [-1, 1], unless a final tanh keeps it there. Returns the result's
+/// name.
+std::string clip_pixels(OnnxGraph& graph, const Network& network, const std::string& image);
+
 /// Returns the ONNX model of `network` in evaluation mode. Inputs and outputs keep their names. Class labels are the
 /// input "label", and unnamed outputs are "output", "output_1", ... A network from one unnamed vector to one unnamed
-/// image gets the names "noise" and "image". Duplicate names get an underscore appended. Throws like add_to_onnx().
-OnnxGraph onnx_model(const std::shared_ptr<const Network>& network, const GeneratorWeights& weights);
+/// image gets the names "noise" and "image". Duplicate names get an underscore appended. With `has_pixels`, the first
+/// output goes through clip_pixels(). Throws like add_to_onnx().
+OnnxGraph onnx_model(const std::shared_ptr<const Network>& network, const GeneratorWeights& weights,
+                     bool has_pixels = false);
 
 }  // namespace agon

@@ -108,19 +108,22 @@ void add_release(CLI::App& program) {
       ->type_name("N");
   command
       ->add_option("--fail-on", arguments->fail_on,
-                   "Refuse the release if the verdict is this one or worse (default: fail)")
+                   "Refuse the release if the verdict is this one or worse (default: only if the generator leaks)")
       ->type_name("review|fail");
   add_audit_options(command, arguments.get());
   command->add_flag(
-      "--with-teacher", options->with_teacher,
+      "--with-teacher", options->flags.with_teacher,
       "Include a teacher that has seen the images of several sites, or on which the attack is inconclusive");
+  command->add_flag("--allow-leaks", options->flags.allow_leaks,
+                    "Release the parts on which an attack has succeeded; the model card records that");
   command->add_flag("--force", terminal().force,
                     "Release a run that ended with a warning of collapse; the verdict is then review at best");
   const auto as_json = add_json_flag(*command, "Print the audit's result as JSON on one line");
   command->footer(
       "The folder holds the samples that are not copies, the generator with its model card, the audit's page without "
-      "images, SHA256SUMS, and the teacher if the attack on it finds no leak. If the release is refused, nothing is "
-      "written, and the exit code is 5.\n"
+      "images, SHA256SUMS, and the teacher if the attack on it finds no leak. Soft labels that leak are left out. If "
+      "the "
+      "samples leak, nothing is written, and the exit code is 5.\n"
       "Example:\n"
       "  agon release runs/mine --out release/ --description 'Chest X-rays of adults, 2019 to 2023'");
   command->callback([=] {

@@ -4,15 +4,15 @@
 
 #include "tools/agon/commands/commands.h"
 #include "tools/agon/commands/options.h"
-#include "tools/app/release/release.h"
-#include "tools/app/sample/sample.h"
+#include "tools/app/release/export_onnx.h"
+#include "tools/app/release/model_folder.h"
 
 namespace agon::cli {
 namespace {
 
 /// Writes an ONNX model. If it was trained on float arrays, also prints how to convert its output to their units.
-void export_generator(const std::string& source, const std::string& out) {
-  if (const SampleUnits units = export_onnx(source, out, terminal()).units; !units.empty())
+void export_generator(const std::string& source, const std::string& out, const SharingFlags& flags) {
+  if (const SampleUnits units = export_onnx(source, out, flags, terminal()); !units.empty())
     print_stdout(
         "The output `image` has its channels first and is scaled: in the data's units, a value is low + (image + 1) / "
         "2 "
@@ -36,8 +36,10 @@ void add_export(CLI::App& program) {
   const auto options = std::make_shared<ModelFolderOptions>();
   command->add_option("--description", options->description, "What the training data are, for the model card")
       ->type_name("TEXT");
-  command->add_flag("--with-teacher", options->with_teacher,
+  command->add_flag("--with-teacher", options->flags.with_teacher,
                     "Include a teacher that has seen the images of several sites");
+  command->add_flag("--allow-leaks", options->flags.allow_leaks,
+                    "Export the parts on which an audit's attack has succeeded; the model records that");
   add_trust_options(*command);
   add_rights_options(*command);
   add_force_flag(*command);
@@ -48,16 +50,17 @@ void add_export(CLI::App& program) {
       "A teacher maps `image` to `soft_labels` [n, classes], to the logits `mask`, or to both.\n"
       "The network of a program keeps the names of its inputs and outputs, which are printed.\n"
       "Images may have any height and width, if the layers allow it.\n"
+      "If an audit has found that the network leaks, nothing is written, and the exit code is 5.\n"
       "Examples:\n"
       "  agon export runs/md-gan-mnist-mlp-1 --out digits.onnx\n"
       "  agon export runs/md-gan-mnist-mlp-1 --out digits/ --description 'Handwritten digits of MNIST'");
   command->callback([=] {
-    if ((!options->description.empty() || options->with_teacher) && !out->ends_with('/'))
+    if ((!options->description.empty() || options->flags.with_teacher) && !out->ends_with('/'))
       fail(ErrorCode::kUsage, "--description and --with-teacher are for a model folder; end --out in /");
     if (out->ends_with('/'))
       save_model(*source, *out, *options, terminal());
     else
-      export_generator(*source, *out);
+      export_generator(*source, *out, options->flags);
   });
 }
 

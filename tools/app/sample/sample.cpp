@@ -23,7 +23,6 @@
 #include "engine/nn/graph/executor.h"
 #include "engine/nn/graph/model_file.h"
 #include "engine/nn/graph/model_limits.h"
-#include "engine/nn/graph/onnx_export.h"
 #include "engine/random.h"
 #include "engine/text.h"
 #include "kernels/available_cores.h"
@@ -45,12 +44,6 @@ constexpr int64_t kMaxSamples = 10'000'000;
 constexpr int64_t kAttemptsOnRequest = 64;  // see Generator::set_attempts()
 
 bool asks_for_classes(const SampleArguments& arguments) { return arguments.labels != std::vector<std::string>{""}; }
-
-/// Returns true if `file` holds the model of a user's own training program, rather than a built-in generator. Only
-/// Generator::save() writes class_names.
-bool is_of_program(const SafetensorsFile& file) {
-  return !file.metadata("input_shapes").empty() && file.metadata("class_names").empty();
-}
 
 /// Warns if the teacher has assigned `samples` to other classes than the `wanted` ones. If the user chose the classes
 /// with --labels, one such sample suffices; otherwise more than 5% must be affected.
@@ -179,8 +172,8 @@ std::map<int64_t, double> parse_attributes(const std::string& text, const Annota
       fail(ErrorCode::kUsage, "--attributes has \"{}\", expected {}={}", item, attribute.name,
            attribute.is_number ? "NUMBER" : "0 or 1");
     if (value < attribute.low || value > attribute.high)
-      frontend.print("agon: warning: {} is {:g}, but the training data have only {:g} to {:g}\n", attribute.name, value,
-                     attribute.low, attribute.high);
+      frontend.print("agon: warning: {} is {:g}, but few training images lie outside {:g} to {:g}\n", attribute.name,
+                     value, attribute.low, attribute.high);
     // Attributes such as site=A and site=B one-hot encode the same column, so only one of them may be set.
     const std::string column = attribute.name.substr(0, attribute.name.find('=') + 1);  // "site=", or empty
     const bool sets_one_hot = value == 1 && !column.empty();
@@ -639,37 +632,8 @@ bool is_federated(const std::string& provenance) {
   return parsed && parsed->sites > 1;
 }
 
-SamplingSpec export_onnx(const std::string& source, const std::string& out, const Frontend& frontend) {
-  check_writable(out);
-  if (std::filesystem::path(out).extension() != ".onnx")
-    fail(ErrorCode::kUsage, "--out is {}, expected a name that ends in .onnx", out);
-  check_not_overwriting(out, source);
-  check_may_replace(out, frontend);
-  // The source is a teacher, the model of a user's own program, or a built-in generator.
-  if (std::filesystem::is_regular_file(source) && SafetensorsFile::open(source).kind() == FileKind::kTeacher) {
-    if (is_federated(SafetensorsFile::open(source).metadata("provenance")))
-      frontend.print("agon: warning: {}\n", kFederatedTeacherWarning);
-    Teacher::open(open_device("cpu"), source).save_onnx(out);
-    return {};
-  }
-  if (const std::string file = generator_file(source); is_of_program(SafetensorsFile::open(file))) {
-    const std::string ema_file = std::filesystem::path(file).replace_extension().string() + "-ema.safetensors";
-    if (file != source && std::filesystem::exists(ema_file))
-      frontend.print("agon: exporting {}; for its EMA, pass {}\n", file, ema_file);
-    const std::shared_ptr<const Network> network = read_network(file);
-    const OnnxGraph graph = onnx_model(network, read_model_file(file, *network, /*prefix=*/""));
-    graph.write(out);
-    frontend.print("{}", graph.signature());
-    return {};
-  }
-  const Generator generator = open_generator(open_device("cpu"), source, frontend);
-  show_model_text(generator.spec(), frontend);
-  generator.save_onnx(out);
-  if (generator.teacher())
-    frontend.print("agon: {} come from the teacher; export the run's {} too{}\n",
-                   generator.spec().annotations.mask_values.empty() ? "soft labels" : "masks", kTeacherFile,
-                   is_federated(generator.spec().provenance) ? ", but only if all sites agree" : "");
-  return generator.spec();
+bool is_of_program(const SafetensorsFile& file) {
+  return !file.metadata("input_shapes").empty() && file.metadata("class_names").empty();
 }
 
 void sample_into(const std::string& out, const SampleArguments& arguments, const Frontend& frontend) {

@@ -1,4 +1,4 @@
-// Generates images or float samples with a trained generator, or exports it.
+// Generates images or float samples with a trained generator.
 #pragma once
 
 #include <cstdint>
@@ -8,6 +8,7 @@
 
 #include "algorithms/generator/generator.h"
 #include "datasets/dataset.h"
+#include "engine/io/safetensors.h"
 #include "tools/app/frontend.h"
 
 namespace agon::app {
@@ -72,9 +73,9 @@ Generator open_for_sampling(std::shared_ptr<Device> device, const SampleArgument
 std::vector<int32_t> choose_labels(const std::vector<std::string>& choices, int64_t count, uint64_t seed,
                                    const SamplingSpec& spec);
 
-/// Exports `source`, which is a generator, a teacher's file or the model of a user's own program, to the .onnx file
-/// `out`. Returns the spec of a built-in generator, and an empty spec for the others. Throws like sample().
-SamplingSpec export_onnx(const std::string& source, const std::string& out, const Frontend& frontend);
+/// Returns true if `file` holds the model of a user's own training program, rather than a built-in generator. Only
+/// Generator::save() writes class_names.
+bool is_of_program(const SafetensorsFile& file);
 
 /// Returns warnings for whoever shares a generator: the problems that were found in its training data, and what its
 /// file reveals beyond the samples, which an audit does not check.

@@ -6,7 +6,6 @@
 import importlib
 from typing import TYPE_CHECKING
 
-from . import _core
 from ._core import VERSION as __version__  # noqa: F401
 from ._errors import AuditError, DataError, Error, RunError, UsageError
 
@@ -16,8 +15,6 @@ if TYPE_CHECKING:
     from ._training import Handle, Server, Site, join, plan, serve, train
 else:
     def __getattr__(name):  # NumPy is imported on first use, because the command `agon` imports this package too.
-        if name == "summarize":
-            _core.fail_without_privacy("agon.summarize()")
         if name not in __all__:
             raise AttributeError(f"module 'agon' has no attribute {name!r}")
         modules = (importlib.import_module(module, __name__) for module in ("._outputs", "._results", "._training"))

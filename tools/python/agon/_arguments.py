@@ -107,8 +107,8 @@ def _assignments(name: str, value: Any, flags: list[str]) -> Iterator[tuple[str,
 
 
 def _unknown(name: str, known: list[str]) -> UsageError:
-    if "epsilon" in name or "privacy" in name or name == "summaries":  # The closest name, Adam's epsilon, gives no privacy.
-        _core.fail_without_privacy(f"the setting {name!r}")
+    if "epsilon" in name or "privacy" in name:  # The closest name, Adam's epsilon, gives no privacy.
+        return UsageError(f"unknown setting {name!r}; agon has no differential privacy, and gives no formal guarantee of privacy")
     close = difflib.get_close_matches(name, known, 1)
     return UsageError(f"unknown setting {name!r}; " + (f"did you mean {close[0]!r}?" if close else "see help(agon.train)"))
 

@@ -18,7 +18,7 @@ class RunError(Error, RuntimeError):
 
 
 class AuditError(Error):
-    """Raised if the verdict of an audit reaches `fail_on` (exit code 5)."""
+    """Raised if the verdict of an audit reaches `fail_on`, or forbids an export or a release (exit code 5)."""
 
 
 BY_EXIT_CODE = {2: UsageError, 3: DataError, 4: RunError, 5: AuditError}

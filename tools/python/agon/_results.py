@@ -66,19 +66,23 @@ class Generator:
         generator._describe()  # Validates the file.
         return generator
 
-    def save_pretrained(self, folder: PathLike, *, description: str = "", with_teacher: bool = False, force: bool = False) -> None:
+    def save_pretrained(self, folder: PathLike, *, description: str = "", with_teacher: bool = False, allow_leaks: bool = False,
+                        force: bool = False) -> None:
         """Write `config.json`, `model.safetensors` and the model card `README.md`, like `agon export --out FOLDER/`.
 
-        The card holds `description`, the size and the classes of the training data, and the verdict of the latest
-        `audit()` of these weights.
-        A teacher, which has seen real images, is written as `teacher.safetensors`; `release()` includes it only if its
-        audit finds no leak. One that has seen several sites needs `with_teacher`.
+        The card holds `description`, the size and the classes of the training data, and the verdict of `audit()` on
+        these weights.
+        A teacher, which has seen real images, is written as `teacher.safetensors`, unless an audit has found that it
+        leaks. One that has seen several sites needs `with_teacher`. `allow_leaks` writes the parts that leak too, and
+        the card records that.
         `huggingface_hub.upload_folder()` publishes the folder.
 
         Raises:
-            UsageError: If `folder` holds a run or, without `force`, files of these names that agon did not write.
+            AuditError: If an audit has found that the generator leaks. Nothing is written then.
+            UsageError: If `folder` holds a run or, without `force`, an edited card or files that agon did not write.
         """
-        _engine.execute(_core.save_model, encode(self.path), encode(folder), encode(description), bool(with_teacher), data=self._data, force=force)
+        _engine.execute(_core.save_model, encode(self.path), encode(folder), encode(description), bool(with_teacher), bool(allow_leaks),
+                        data=self._data, force=force)
 
     def _describe(self) -> dict[str, Any]:
         return json.loads(_engine.execute(_core.model_config, encode(self.path), data=self._data, silent=True))
@@ -249,16 +253,17 @@ class Generator:
         return self._audit(_core.audit, images, labels, eval_data, dict(options, samples=samples, fail_on=fail_on, no_images=no_images, out=out))
 
     def release(self, folder: PathLike, images: Any = None, labels: Any = None, *, eval_data: Any = None, description: str = "",
-                with_teacher: bool = False, samples: int | None = None, fail_on: Literal["review", "fail"] | None = None, **options: Any) -> AuditResult:
+                with_teacher: bool = False, allow_leaks: bool = False, samples: int | None = None,
+                fail_on: Literal["review", "fail"] | None = None, **options: Any) -> AuditResult:
         """Audit the generator, and put all that may be shared into the new `folder`, like `agon release`.
 
         The other arguments are those of `audit()` and `save_pretrained()`.
 
         Raises:
-            AuditError: If the verdict is "fail", or at least `fail_on`. Nothing is written then.
+            AuditError: If the generator leaks, or the verdict is at least `fail_on`. Nothing is written then.
         """
         return self._audit(_core.release, images, labels, eval_data, dict(options, samples=samples, fail_on=fail_on),
-                           encode(folder), encode(description), bool(with_teacher))
+                           encode(folder), encode(description), bool(with_teacher), bool(allow_leaks))
 
     def _audit(self, call: Any, images: Any, labels: Any, eval_data: Any, options: dict[str, Any], *more: bytes | bool) -> AuditResult:
         if images is None and eval_data is not None:
@@ -269,24 +274,32 @@ class Generator:
         arguments.source = encode(self.path)
         return AuditResult(json.loads(_engine.execute(call, arguments, *more, data=data, force=force)))
 
-    def export(self, out: PathLike, *, force: bool = False) -> None:
+    def export(self, out: PathLike, *, allow_leaks: bool = False, force: bool = False) -> None:
         """Write the generator as an ONNX model, like `agon export`.
 
         The model maps `noise` [n, latent_dim] and, if it is conditional, `label` [n] (indices into `class_names`) to
         `image` [n, C, H, W] in [-1, 1], also if the training data had other units. `force` replaces a file that agon
         did not write.
-        """
-        _engine.execute(_core.export_onnx, encode(self.path), encode(out), data=self._data, force=force)
 
-    def export_teacher(self, out: PathLike, *, force: bool = False) -> None:
+        Raises:
+            AuditError: If an audit has found that the generator leaks. `allow_leaks` exports it all the same, and the
+                model's metadata record that.
+        """
+        _engine.execute(_core.export_onnx, encode(self.path), encode(out), bool(allow_leaks), data=self._data, force=force)
+
+    def export_teacher(self, out: PathLike, *, allow_leaks: bool = False, force: bool = False) -> None:
         """Write the generator's teacher as an ONNX model, like `agon export RUN/teacher.safetensors`.
 
         The model maps `image` [n, C, H, W] in [-1, 1] to `soft_labels` [n, K] and to the logits `mask` [n, M, H, W], as far
-        as it has them. Raises UsageError if the generator's folder has no teacher.
+        as it has them. The arguments are those of `export()`.
+
+        Raises:
+            AuditError: If an audit has found that the teacher or its soft labels leak.
+            UsageError: If the generator's folder has no teacher.
         """
         if not (file := (self.path if self.path.is_dir() else self.path.parent) / "teacher.safetensors").exists():
             raise UsageError(f"expected a generator with a teacher, but there is no {file}; train with teacher_steps above 0")
-        _engine.execute(_core.export_onnx, encode(file), encode(out), data=self._data, force=force)
+        _engine.execute(_core.export_onnx, encode(file), encode(out), bool(allow_leaks), data=self._data, force=force)
 
     def to_torch(self) -> torch.nn.Module:
         """Return a PyTorch module with the inputs and outputs of `export()`, in evaluation mode. It lacks the teacher.
@@ -296,7 +309,9 @@ class Generator:
         """
         from ._torch import from_onnx
         with tempfile.TemporaryDirectory() as folder:
-            self.export(model := pathlib.Path(folder, "generator.onnx"))
+            model = pathlib.Path(folder, "generator.onnx")
+            # Like samples in memory, the module does not leave this process, so no audit forbids it.
+            _engine.execute(_core.export_onnx, encode(self.path), encode(model), True, data=self._data, silent=True)
             return from_onnx(model.read_bytes())
 
 
