@@ -24,7 +24,6 @@
 #include "engine/nn/graph/executor.h"
 #include "engine/nn/graph/model_file.h"
 #include "engine/nn/graph/model_limits.h"
-#include "engine/nn/graph/onnx_export.h"
 #include "engine/random.h"
 #include "engine/text.h"
 #include "kernels/available_cores.h"
@@ -47,12 +46,6 @@ constexpr int64_t kMaxSamples = 10'000'000;
 constexpr int64_t kAttemptsOnRequest = 64;  // see Generator::set_attempts()
 
 bool asks_for_classes(const SampleArguments& arguments) { return arguments.labels != std::vector<std::string>{""}; }
-
-/// Returns true if `file` holds the model of a user's own training program, rather than a built-in generator. Only
-/// Generator::save() writes class_names.
-bool is_of_program(const SafetensorsFile& file) {
-  return !file.metadata("input_shapes").empty() && file.metadata("class_names").empty();
-}
 
 /// Warns if the teacher has assigned `samples` to other classes than the `wanted` ones. If the user chose the classes
 /// with --labels, one such sample suffices; otherwise more than 5% must be affected.
@@ -182,7 +175,8 @@ std::map<int64_t, double> parse_attributes(const std::string& text, const Annota
     if (!is_valid)
       fail(ErrorCode::kUsage, "--attributes has \"{}\", expected {}={}", item, attribute.name,
            attribute.is_number ? "NUMBER" : "0 or 1");
-    if (value < attribute.low || value > attribute.high)
+    const double rounding = attribute.is_number ? attribute.deviation / 2 : 0;  // see rounded_statistics()
+    if (value < attribute.low - rounding || value > attribute.high + rounding)
       fail(ErrorCode::kUsage,
            "--attributes sets {} to {:g}, but the generator has learned only {} to {}; choose a value in that range",
            attribute.name, value, attribute.low, attribute.high);
@@ -646,37 +640,8 @@ bool is_federated(const std::string& provenance) {
   return parsed && parsed->sites > 1;
 }
 
-SamplingSpec export_onnx(const std::string& source, const std::string& out, const Frontend& frontend) {
-  check_writable(out);
-  if (std::filesystem::path(out).extension() != ".onnx")
-    fail(ErrorCode::kUsage, "--out is {}, expected a name that ends in .onnx", out);
-  check_not_overwriting(out, source);
-  const OutputCheck check = check_may_replace(out, frontend);
-  // The source is a teacher, the model of a user's own program, or a built-in generator.
-  if (std::filesystem::is_regular_file(source) && SafetensorsFile::open(source).kind() == FileKind::kTeacher) {
-    if (is_federated(SafetensorsFile::open(source).metadata("provenance")))
-      frontend.print("agon: warning: {}\n", kFederatedTeacherWarning);
-    Teacher::open(open_device("cpu"), source).save_onnx(out);
-    return {};
-  }
-  if (const std::string file = generator_file(source); is_of_program(SafetensorsFile::open(file))) {
-    const std::string ema_file = std::filesystem::path(file).replace_extension().string() + "-ema.safetensors";
-    if (file != source && std::filesystem::exists(ema_file))
-      frontend.print("agon: exporting {}; for its EMA, pass {}\n", file, ema_file);
-    const std::shared_ptr<const Network> network = read_network(file);
-    const OnnxGraph graph = onnx_model(network, read_model_file(file, *network, /*prefix=*/""));
-    graph.write(out);
-    frontend.print("{}", graph.signature());
-    return {};
-  }
-  const Generator generator = open_generator(open_device("cpu"), source, frontend);
-  show_model_text(generator.spec(), frontend);
-  generator.save_onnx(out);
-  if (generator.teacher())
-    frontend.print("agon: {} come from the teacher; export the run's {} too{}\n",
-                   generator.spec().annotations.mask_values.empty() ? "soft labels" : "masks", kTeacherFile,
-                   is_federated(generator.spec().provenance) ? ", but only if all sites agree" : "");
-  return generator.spec();
+bool is_of_program(const SafetensorsFile& file) {
+  return !file.metadata("input_shapes").empty() && file.metadata("class_names").empty();
 }
 
 void sample_into(const std::string& out, const SampleArguments& arguments, const Frontend& frontend) {
