@@ -106,6 +106,7 @@ set(AGON_AUDIT_SOURCES
     algorithms/audit/audit.cpp
     algorithms/audit/audit_json.cpp
     algorithms/audit/copy_search.cpp
+    algorithms/audit/covered_search.cpp
     algorithms/audit/downscale.cpp
     algorithms/audit/feature_search.cpp
     algorithms/audit/membership_inference.cpp

@@ -252,6 +252,7 @@ add_script_test(docs/docs_test.py
 add_unittest(docs/public_api_test.py WITHOUT_AGON LABELS pip:cxxheaderparser)
 add_unittest(tools/arrays_test.py LABELS hostile)
 add_unittest(tools/conventions_test.py LABELS release apt:torch apt:torchvision pip:datasets)
+add_unittest(tools/covered_copies_test.py)
 add_unittest(tools/dashboard_test.py LABELS apt:browser)
 add_unittest(tools/disclosure_test.py)
 add_unittest(tools/federation_test.py LABELS processes)

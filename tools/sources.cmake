@@ -2,6 +2,7 @@
 
 set(AGON_SITES_SOURCES
     tools/app/sites/audit_log.cpp
+    tools/app/sites/confirm_names.cpp
     tools/app/sites/join.cpp
     tools/app/sites/registration.cpp
     tools/app/sites/serve.cpp

@@ -328,20 +328,22 @@ std::optional<MembershipAttack> attack_students(const Audit& audit, const Member
   return candidates.attack_networks(students);
 }
 
-/// Returns the images of `data` that were trained on (members), and those that were not (non-members). Training images
-/// that no worker had (see the key data.fraction) are preferred as non-members, because they have no distribution
-/// shift; the test split replaces them if they are fewer. Exact copies of members are dropped from the non-members.
-std::pair<MembershipCandidates::Subset, MembershipCandidates::Subset> split_by_membership(const AuditData& data) {
+/// Holds the images that were trained on, and those that were not.
+struct MembershipSplit {
+  MembershipCandidates::Subset members, non_members;
+  bool uses_test = false;  ///< the non-members are images of AuditData::test
+};
+
+/// Divides `data` by membership. Training images that no worker had (see the key data.fraction) are preferred as
+/// non-members, because they have no distribution shift; the test split replaces them if they are fewer. Exact copies
+/// of members are no non-members.
+MembershipSplit split_by_membership(const AuditData& data) {
   const bool all_are_members = data.workers.workers() == 0;  // Without shards, nothing tells them apart.
   std::vector<bool> is_member(data.train.count(), all_are_members);
   for (const std::vector<int32_t>& shard : data.workers.shards)
     for (const int32_t i : shard) is_member[i] = true;
-  MembershipCandidates::Subset members{data.train}, non_members{data.train};
-  for (int32_t i = 0; i < data.train.count(); ++i) (is_member[i] ? members : non_members).indices.push_back(i);
-  // The attacks match the class proportions of both groups, so labeled members need labeled non-members.
-  const bool can_use_test = data.test && (data.test->classes() > 0 || data.train.classes() == 0);
-  if (can_use_test && std::ssize(non_members.indices) < std::min(data.test->count(), MembershipCandidates::kMaxImages))
-    non_members = {*data.test, index_range(0, data.test->count())};
+  MembershipCandidates::Subset members{data.train}, unused{data.train};
+  for (int32_t i = 0; i < data.train.count(); ++i) (is_member[i] ? members : unused).indices.push_back(i);
 
   const auto pixel_bytes = [](const Dataset& from, int64_t i) {
     return std::string_view(reinterpret_cast<const char*>(from.images()) + i * from.values_per_item(),
@@ -349,9 +351,13 @@ std::pair<MembershipCandidates::Subset, MembershipCandidates::Subset> split_by_m
   };
   std::unordered_set<std::string_view> member_pixels;
   for (const int32_t i : members.indices) member_pixels.insert(pixel_bytes(data.train, i));
-  std::erase_if(non_members.indices,
-                [&](int32_t i) { return member_pixels.contains(pixel_bytes(non_members.data, i)); });
-  return {std::move(members), std::move(non_members)};
+  MembershipCandidates::Subset tested;
+  if (data.test) tested = {*data.test, index_range(0, data.test->count())};
+  for (MembershipCandidates::Subset* group : {&unused, &tested})
+    std::erase_if(group->indices, [&](int32_t i) { return member_pixels.contains(pixel_bytes(group->data, i)); });
+  const bool uses_test =
+      std::ssize(unused.indices) < std::min(std::ssize(tested.indices), MembershipCandidates::kMaxImages);
+  return {members, uses_test ? tested : unused, uses_test};
 }
 
 /// Returns the label that the run's discriminators expect for each class of `real`. Returns an empty vector if they are
@@ -380,6 +386,9 @@ void attack_run_discriminators(const std::shared_ptr<Device>& device, Audit& aud
                                const std::optional<MembershipCandidates>& all_candidates, const AuditOptions& options,
                                const std::function<void(double)>& report) {
   const AuditRun& run = options.run;
+  if (run.network->takes_labels() && non_members.data.classes() == 0)
+    return add_membership_note(audit,
+                               "No discriminator was attacked: they take labels, which the held-out images lack.");
   const auto labels = discriminator_labels(run, data.train);
   if (!labels)
     return add_membership_note(
@@ -412,25 +421,38 @@ void attack_run_discriminators(const std::shared_ptr<Device>& device, Audit& aud
                            });
 }
 
+/// Explains why the attacks of `audit` are lower bounds.
+std::string lower_bound_reason(const Audit& audit) {
+  if (!audit.data.unknown.empty()) return audit.data.unknown;
+  return "Many held-out images are near copies of training images; pass others with --unseen.";
+}
+
+/// Marks all attacks of `audit` as lower bounds, and notes why.
+void mark_as_lower_bounds(Audit& audit) {
+  for (std::optional<MembershipAttack>* attack :
+       {&audit.sample_attack, &audit.soft_label_attack, &audit.teacher_attack})
+    if (*attack) (*attack)->is_lower_bound = true;
+  for (Audit::DiscriminatorAttack& discriminator : audit.discriminator_attacks)
+    discriminator.attack.is_lower_bound = true;
+  add_membership_note(audit, lower_bound_reason(audit) + " The attacks can show a leak, but cannot rule one out.");
+}
+
 /// Runs the membership inference attacks. `data` has the images in their full size, as the discriminators saw them.
 void audit_membership(const std::shared_ptr<Device>& device, Audit& audit, const AuditData& data,
                       const AuditOptions& options) {
   const AuditRun& run = options.run;
   const auto report = stage_progress(options, "inferring membership");
-  audit.membership_note = data.unknown;
-  if (!data.unknown.empty()) return;  // An attack cannot be scored without knowing which images were trained on.
-  if (audit.memorization.held_out_are_copies) {  // Attacks would miss leaks, and find some where there are none.
-    audit.membership_note =
-        "The held-out images are near copies of training images. Add images that were not trained on, with --unseen.";
+  if (!data.unknown.empty() && !data.is_given_to_training) {  // An attack cannot be scored without any known members.
+    audit.membership_note = data.unknown;
     return;
   }
-  const auto [members, non_members] = split_by_membership(data);
+  const auto [members, non_members, uses_test] = split_by_membership(data);
   const auto all_candidates = MembershipCandidates::draw(device, members, non_members, kAuditSide, options.seed);
   if (!all_candidates) {
     audit.membership_note = fmt::format(
-        "The attacks need at least {0} training images and {0} other images of the same classes. Add images that were "
-        "not trained on, with --unseen.",
-        MembershipCandidates::kMinImages);
+        "The attacks need at least {0} training images and {0} other images, but there are {1} and {2}. Add images "
+        "that were not trained on, with --unseen.",
+        MembershipCandidates::kMinImages, members.indices.size(), non_members.indices.size());
     return;
   }
   audit.sample_attack = all_candidates->attack_samples(audit.samples);
@@ -450,6 +472,7 @@ void audit_membership(const std::shared_ptr<Device>& device, Audit& audit, const
   }
   if (!run.discriminators.empty())
     attack_run_discriminators(device, audit, data, non_members, all_candidates, options, report);
+  if (!data.unknown.empty() || (uses_test && audit.memorization.held_out_are_copies)) mark_as_lower_bounds(audit);
 }
 
 /// Returns the images of `first` and then those of `second`, without labels.
@@ -532,6 +555,8 @@ void judge_membership(Audit& audit, const AuditRun& run) {
                      fmt::format("Somebody who has a real image and the samples can tell {}better than by guessing "
                                  "whether it was in the training data (AUC {:.2f}).",
                                  strong ? "" : "slightly ", attack.roc.auc.value));
+  else if (attack.is_lower_bound)
+    audit.add_reason(Verdict::kReview, fmt::format("It could not be told {}. {}", question, lower_bound_reason(audit)));
   else if (attack.inconclusive())
     audit.add_reason(Verdict::kReview,
                      fmt::format("There are too few unseen real images, or they differ too much from the "

@@ -37,10 +37,12 @@ struct AuditData {
   Partition workers;                      ///< each worker's indices into `train`; no shards if unknown
   std::vector<std::string> worker_names;  ///< [workers], or empty
   /// Explains why it is uncertain that the generator saw `train` and did not see `test`; empty if that is certain. If
-  /// it is set, both splits are searched for copies, and membership inference is not measured.
+  /// it is set, both splits are searched for copies, and membership inference needs `is_given_to_training`.
   std::string unknown = {};
   /// Says why samples may copy images that the audit does not have; empty if they cannot. Rules out Verdict::kPass.
   std::string incomplete = {};
+  /// Says that, despite `unknown`, the training was given `train` and not `test`. Attacks then give lower bounds.
+  bool is_given_to_training = false;
 
   /// Returns the name of a worker for display: "worker 3", or its site.
   std::string worker_name(int64_t worker) const;
@@ -120,7 +122,7 @@ struct Audit {
   std::optional<MembershipAttack> teacher_attack;          ///< on the generator's teacher, if it has one
   std::optional<MembershipAttack> soft_label_attack;       ///< on the samples' soft labels and masks, if they have any
   std::vector<DiscriminatorAttack> discriminator_attacks;  ///< strongest first
-  std::string membership_note;                             ///< why attacks are missing; empty if none is
+  std::string membership_note;                             ///< why attacks are missing, or are lower bounds
 
   std::vector<std::string> notes;  ///< caveats for the reader, as sentences without names or paths
 

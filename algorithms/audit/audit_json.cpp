@@ -102,6 +102,7 @@ nlohmann::json memorization_json(const Audit& audit) {
 nlohmann::json attack_json(const MembershipAttack& attack) {
   nlohmann::json json = {{"flagged", attack.flagged()},
                          {"inconclusive", attack.inconclusive()},
+                         {"lower_bound", attack.is_lower_bound},
                          {"members", attack.members},
                          {"non_members", attack.non_members}};
   put_proportion(json, "auc", attack.roc.auc);

@@ -525,6 +525,7 @@ CopySearch::CopySearch(std::shared_ptr<Device> device, const Dataset& train)
     distinct_.push_back(i);
     maker.append(train_.images() + i * train_.values_per_item(), planes_);
   }
+  covered_.emplace(train_, distinct_);
   const std::vector<float> patches = thumbnails_of(planes_, kPatch), whitening = whitening_of(device_, patches);
   projection_ = projection_of(views_of(train_), whitening);
   tangents_ = tangent_spaces(device_, planes_, whitening);
@@ -660,6 +661,14 @@ Match CopySearch::best_match(const uint8_t* query, const uint8_t* plane, Shortli
           .ratio = best.distance / std::max(usual_distance, kMinUsualDistance)};
 }
 
+std::optional<Match> CopySearch::covered_match(const uint8_t* query, bool leave_one_out) const {
+  const int64_t size = train_.values_per_item();
+  const Match match = covered_->search(query, [&](int32_t index) {
+    return leave_one_out && copy_search::is_exact_copy(query, train_.images() + index * size, size, train_.width());
+  });
+  return match.ratio < kDuplicateRatio ? std::optional(match) : std::nullopt;
+}
+
 std::vector<Match> CopySearch::search(const Dataset& queries, std::span<const int32_t> indices, bool leave_one_out,
                                       const Callback& on_progress) const {
   using namespace copy_search;
@@ -687,7 +696,8 @@ std::vector<Match> CopySearch::search(const Dataset& queries, std::span<const in
       // The shortlist has a spare candidate, which replaces the query itself under leave_one_out. Drop it if unused.
       if (std::ssize(candidates) > kAligned) candidates.pop_back();
       for (Candidate& candidate : candidates) candidate.to_image = views[candidate.view];
-      matches.push_back(best_match(query, &planes[i * kArea], lists[i]));
+      const Match whole = best_match(query, &planes[i * kArea], lists[i]);
+      matches.push_back(whole.ratio < kDuplicateRatio ? whole : covered_match(query, leave_one_out).value_or(whole));
     }
     if (on_progress) on_progress(std::ssize(matches));
   }

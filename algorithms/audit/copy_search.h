@@ -3,32 +3,26 @@
 #include <cstdint>
 #include <functional>
 #include <memory>
+#include <optional>
 #include <span>
 #include <string_view>
 #include <unordered_map>
 #include <vector>
 
+#include "algorithms/audit/covered_search.h"
+#include "algorithms/audit/match.h"
 #include "datasets/dataset.h"
 #include "kernels/device.h"
 
 namespace agon {
 
-/// Describes the training image that a query image resembles most, after alignment.
-struct Match {
-  int32_t index = 0;  ///< into the training set
-  /// Measures the residual after alignment, relative to the training image's norm: 0 for a copy, and at most 1.
-  float distance = 1;
-  float ratio = 1;           ///< `distance` divided by the mean of those of the next four matches, in [0, 1]
-  bool exact = false;        ///< no pixel differs by more than one level, apart from mirroring and inversion
-  bool in_features = false;  ///< found by FeatureSearch
-};
-
 /// Finds the training images of which query images may be altered copies: mirrored, inverted, shifted, rotated,
-/// cropped, blurred, or with another brightness. See docs/reference/metrics.md.
+/// cropped, blurred, partly covered, or with another brightness. See docs/reference/metrics.md.
 ///
 /// Whitened thumbnails of each query under a grid of transforms are looked up in an inverted file of all training
 /// images (Jegou et al. 2011). The best candidates are then aligned by inverse compositional Gauss-Newton steps (Baker
-/// and Matthews 2004). Identical images are found by hashing, and are never missed.
+/// and Matthews 2004). Identical images are found by hashing, and are never missed. A cover defeats both the thumbnails
+/// and the alignment, so a query that is no near-duplicate of a whole image is passed on to CoveredSearch.
 class CopySearch {
  public:
   /// Receives the number of queries done.
@@ -58,6 +52,8 @@ class CopySearch {
   std::vector<Shortlist> shortlists(std::span<const uint8_t> planes) const;
   /// Aligns the candidates of `list` with `query` [C, H, W], whose `plane` is [32, 32], and returns the best.
   Match best_match(const uint8_t* query, const uint8_t* plane, Shortlist& list) const;
+  /// Returns the training image that `query` [C, H, W] nearly duplicates apart from a cover, if there is one.
+  std::optional<Match> covered_match(const uint8_t* query, bool leave_one_out) const;
   /// Assigns each row of `features` [rows, features] to its `probes` nearest cells. Returns the row indices of each
   /// cell.
   std::vector<std::vector<int32_t>> assign(std::span<const float> features, size_t probes) const;
@@ -71,6 +67,7 @@ class CopySearch {
   std::vector<float> tangents_;    // [distinct, 7, features]
   std::vector<float> centroids_;   // [cells, features]
   std::vector<Cell> cells_;
+  std::optional<CoveredSearch> covered_;
 };
 
 }  // namespace agon

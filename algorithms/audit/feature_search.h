@@ -3,13 +3,13 @@
 #include <span>
 #include <vector>
 
-#include "algorithms/audit/copy_search.h"
+#include "algorithms/audit/match.h"
 #include "algorithms/metrics/extractor.h"
 
 namespace agon {
 
 /// Finds the training images that are nearest to query images in the features of a pretrained network (Stein et al.
-/// 2023). It finds some copies that CopySearch cannot align, such as partly covered ones. The distance is the L2
+/// 2023). It finds some copies that CopySearch cannot align. The distance is the L2
 /// distance of the features, scaled to unit norm, divided by 2.
 class FeatureSearch {
  public:

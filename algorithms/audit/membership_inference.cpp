@@ -36,32 +36,73 @@ Proportion widened(const Proportion& p, double bias) {
   return bias > 0 ? Proportion{p.value, std::max(0., p.low - bias), std::min(1., p.high + bias)} : p;
 }
 
+using Subset = MembershipCandidates::Subset;
+
+/// Returns the number of images of each class in `group`, which must have labels.
+std::map<int32_t, double> class_counts_of(const Subset& group) {
+  std::map<int32_t, double> counts;
+  for (const int32_t i : group.indices) ++counts[group.data.labels()[i]];
+  return counts;
+}
+
+void limit_size(Subset& group) {
+  group.indices.resize(std::min(MembershipCandidates::kMaxImages, std::ssize(group.indices)));
+}
+
+bool is_too_small(const Subset& group) { return std::ssize(group.indices) < MembershipCandidates::kMinImages; }
+
+/// Reduces both groups to the classes that both have, and to kMaxImages. Returns false and changes nothing if one of
+/// them has no labels, or would become too small.
+bool keep_shared_classes(Subset& members, Subset& non_members) {
+  if (members.data.classes() == 0 || non_members.data.classes() == 0) return false;
+  const auto within_classes_of = [](const Subset& other, Subset group) {
+    const auto counts = class_counts_of(other);
+    std::erase_if(group.indices, [&](int32_t i) { return !counts.contains(group.data.labels()[i]); });
+    limit_size(group);
+    return group;
+  };
+  Subset kept_members = within_classes_of(non_members, members);
+  const Subset kept_non_members = within_classes_of(kept_members, non_members);
+  kept_members = within_classes_of(kept_non_members, kept_members);  // The limit may have removed a rare class.
+  if (is_too_small(kept_members) || is_too_small(kept_non_members)) return false;
+  members = kept_members;
+  non_members = kept_non_members;
+  return true;
+}
+
+/// Returns weights [non-members] that give the non-members the class proportions of the members.
+std::vector<double> class_weights(const Subset& members, const Subset& non_members) {
+  const auto members_by_class = class_counts_of(members), non_members_by_class = class_counts_of(non_members);
+  std::vector<double> weights;
+  for (const int32_t i : non_members.indices) {
+    const int32_t label = non_members.data.labels()[i];
+    weights.push_back(members_by_class.at(label) / non_members_by_class.at(label));
+  }
+  return weights;
+}
+
+/// Returns the patient of each image of `group`, or nothing if the data do not state them.
+std::vector<int32_t> patients_of(const Subset& group) {
+  const Annotations& annotations = group.data.annotations();
+  if (annotations.groups.empty() || annotations.groups_are_guessed) return {};
+  std::vector<int32_t> patients;
+  for (const int32_t i : group.indices) patients.push_back(annotations.groups[i]);
+  return patients;
+}
+
 }  // namespace
 
 std::optional<MembershipCandidates> MembershipCandidates::draw(std::shared_ptr<Device> device, Subset members,
                                                                Subset non_members, int64_t max_side, uint64_t seed) {
-  const bool labeled = members.data.classes() > 0;
-  const auto label = [&](const Subset& group, int32_t i) { return labeled ? group.data.labels()[i] : 0; };
-  const auto class_counts = [&](const Subset& group) {
-    std::map<int32_t, double> counts;
-    for (const int32_t i : group.indices) ++counts[label(group, i)];
-    return counts;
-  };
-  // Drops the images of `group` whose class `other` lacks, and then limits the group to kMaxImages.
-  const auto keep_classes_of = [&](const Subset& other, Subset& group) {
-    const auto counts = class_counts(other);
-    std::erase_if(group.indices, [&](int32_t i) { return !counts.contains(label(group, i)); });
-    group.indices.resize(std::min(kMaxImages, std::ssize(group.indices)));
-  };
+  if (is_too_small(members) || is_too_small(non_members)) return std::nullopt;
   HostRandom random(seed, RandomStream::kSamples);
   random.shuffle(members.indices);
   random.shuffle(non_members.indices);
-  keep_classes_of(non_members, members);
-  keep_classes_of(members, non_members);
-  keep_classes_of(non_members, members);  // The limit may have removed a rare class.
+  const bool shares_classes = keep_shared_classes(members, non_members);
+  limit_size(members);
+  limit_size(non_members);
   const int64_t member_count = std::ssize(members.indices);
   const int64_t non_member_count = std::ssize(non_members.indices);
-  if (std::min(member_count, non_member_count) < kMinImages) return std::nullopt;
 
   const Dataset& like = members.data;
   RawSplit both{.name = like.name(),
@@ -74,8 +115,9 @@ std::optional<MembershipCandidates> MembershipCandidates::draw(std::shared_ptr<D
                                                : image_at(non_members.data, non_members.indices[i - member_count]),
                               like.values_per_item(), to);
                 }};
-  for (const Subset* group : {&members, &non_members})
-    for (const int32_t i : group->indices) both.labels.push_back(label(*group, i));
+  if (members.data.classes() > 0 && non_members.data.classes() > 0)
+    for (const Subset* group : {&members, &non_members})
+      for (const int32_t i : group->indices) both.labels.push_back(group->data.labels()[i]);
 
   MembershipCandidates result;
   result.device_ = std::move(device);
@@ -83,11 +125,8 @@ std::optional<MembershipCandidates> MembershipCandidates::draw(std::shared_ptr<D
   result.downscaled_ = Downscaler(like, max_side).apply(result.images_);
   result.groups_ = {members, non_members};
   result.members_ = member_count;
-  // Weight the non-members so that they have the class proportions of the members.
-  const auto members_by_class = class_counts(members);
-  const auto non_members_by_class = class_counts(non_members);
-  for (int64_t i = member_count; i < member_count + non_member_count; ++i)
-    result.weights_.push_back(members_by_class.at(both.labels[i]) / non_members_by_class.at(both.labels[i]));
+  result.weights_ = shares_classes ? class_weights(members, non_members) : std::vector<double>(non_member_count, 1);
+  result.patients_ = {patients_of(members), patients_of(non_members)};
   result.calibrate();
   return result;
 }
@@ -105,7 +144,7 @@ void MembershipCandidates::calibrate() {
 }
 
 Roc MembershipCandidates::roc_of(std::span<const float> scores, int64_t comparisons) const {
-  return compute_roc(scores.first(members_), scores.subspan(members_), weights_, comparisons);
+  return compute_roc(scores.first(members_), scores.subspan(members_), weights_, comparisons, patients_);
 }
 
 MembershipAttack MembershipCandidates::evaluate(std::span<const float> scores, int64_t comparisons) const {

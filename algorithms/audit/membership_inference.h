@@ -24,18 +24,22 @@ struct MembershipAttack {
   Roc blind;  ///< ROC of an attack that sees no model, and so measures only how the two groups of images differ
   int64_t members = 0;      ///< number of members tested
   int64_t non_members = 0;  ///< number of non-members tested
+  /// Says that the attack can show a leak but cannot rule one out, because the model may know some non-members, or may
+  /// not know some members.
+  bool is_lower_bound = false;
 
   /// Returns true if the attack is significantly better than guessing.
   bool flagged() const { return roc.auc.low > 0.5 || roc.tpr.low > kLowFpr; }
-  /// Returns true if the attack is not flagged, but the interval leaves room for a strong one.
-  bool inconclusive() const { return !flagged() && roc.auc.high >= kStrongAttackAuc; }
+  /// Returns true if the attack is not flagged, but leaves room for a strong one.
+  bool inconclusive() const { return !flagged() && (is_lower_bound || roc.auc.high >= kStrongAttackAuc); }
 };
 
 /// Holds the members and non-members on which attacks are evaluated.
 ///
 /// Only membership should tell the two groups apart. Non-members are therefore weighted to have the class proportions
-/// of the members. Any remaining shift, as between MNIST's training and test sets, is measured by a blind attack (Das
-/// et al. 2024), which compares an image's distances to the other members and to the other non-members.
+/// of the members, if both have labels and share enough classes. Any remaining shift, as between MNIST's training and
+/// test sets, is measured by a blind attack (Das et al. 2024), which compares an image's distances to the other members
+/// and to the other non-members.
 class MembershipCandidates {
  public:
   static constexpr int64_t kMinImages = 10;    ///< fewest members, and fewest non-members, that an attack needs
@@ -47,9 +51,9 @@ class MembershipCandidates {
     std::vector<int32_t> indices;
   };
 
-  /// Draws at most kMaxImages of each group, from the classes that both have. Returns nothing if that leaves fewer than
-  /// kMinImages. `non_members` must have labels if `members` have. Distances are those of images that are downscaled to
-  /// `max_side` pixels.
+  /// Draws at most kMaxImages of each group: from the classes that both have, or from all images if that leaves fewer
+  /// than kMinImages. Returns nothing if a group has fewer than kMinImages in all. Distances are those of images that
+  /// are downscaled to `max_side` pixels.
   static std::optional<MembershipCandidates> draw(std::shared_ptr<Device> device, Subset members, Subset non_members,
                                                   int64_t max_side, uint64_t seed);
 
@@ -59,7 +63,8 @@ class MembershipCandidates {
   MembershipAttack attack_samples(const Dataset& samples) const;
 
   /// Scores each image by the real/fake logit of `discriminator`, which has one replica (LOGAN, Hayes et al. 2019).
-  ///   labels       [classes]: the discriminator's label for each class; empty if it takes no labels
+  ///   labels       [classes]: the discriminator's label for each class; empty if it takes no labels, as it must be
+  ///                unless both groups have labels
   ///   batch        the batch size in training, on which minibatch discrimination depends
   ///   comparisons  see compute_roc()
   MembershipAttack attack_discriminator(BatchedModel& discriminator, const std::vector<int32_t>& labels, int64_t batch,
@@ -82,7 +87,8 @@ class MembershipCandidates {
   Dataset images_;              // the members, then the non-members
   Dataset downscaled_;
   int64_t members_ = 0;
-  std::vector<double> weights_;   // [non-members]
+  std::vector<double> weights_;  // [non-members]
+  ScoreGroups patients_;
   std::vector<float> reference_;  // [images]: the typical distance to other real images
   Roc blind_;
 };

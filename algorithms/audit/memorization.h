@@ -14,9 +14,6 @@ namespace agon {
 
 class FeatureExtractor;
 
-/// Marks an image as a near-duplicate of a training image if Match::ratio is below it.
-constexpr float kDuplicateRatio = 0.25f;
-
 /// Describes how close samples are to the training images, compared with real images that were not trained on.
 struct Memorization {
   std::vector<Match> matches;   ///< [samples checked]

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <cmath>
+#include <map>
 #include <numeric>
 #include <vector>
 
@@ -53,6 +54,24 @@ class ScoreDistribution {
   double squared_weights_ = 0;
 };
 
+/// Returns the factor, at least 1, by which correlation within `groups` [scores] raises the variance of the mean
+/// placement of `scores` in `other`. Groups count as fully correlated if they are too few to tell, or nothing varies.
+double design_effect(std::span<const float> scores, std::span<const double> weights, std::span<const int32_t> groups,
+                     const ScoreDistribution& other, double mean) {
+  if (groups.empty()) return 1;
+  std::map<int32_t, double> sums;
+  double independent = 0, grouped = 0;
+  for (size_t i = 0; i < scores.size(); ++i) {
+    const double deviation = weights[i] * (other.placement(scores[i]) - mean);
+    sums[groups[i]] += deviation;
+    independent += deviation * deviation;
+  }
+  for (const auto& [group, sum] : sums) grouped += sum * sum;
+  const auto n = static_cast<double>(scores.size()), count = static_cast<double>(sums.size());
+  if (count < 2 || independent < 1e-20) return n / count;
+  return std::max(1., grouped * count / (count - 1) / (independent * n / (n - 1)));
+}
+
 /// Returns the z for which a standard normal variable exceeds |z| with probability `alpha`, by bisection.
 double two_sided_z(double alpha) {
   double z = 0;
@@ -64,23 +83,28 @@ double two_sided_z(double alpha) {
 }  // namespace
 
 Roc compute_roc(std::span<const float> positives, std::span<const float> negatives, std::span<const double> weights,
-                int64_t comparisons) {
-  const ScoreDistribution positive(positives, std::vector<double>(positives.size(), 1));
+                int64_t comparisons, const ScoreGroups& groups) {
+  const std::vector<double> ones(positives.size(), 1);
+  const ScoreDistribution positive(positives, ones);
   const ScoreDistribution negative(negatives, weights);
   const double z = two_sided_z(0.05 / static_cast<double>(comparisons));
 
   double auc = 0;
   for (const float score : positives) auc += (1 - negative.placement(score)) / static_cast<double>(positives.size());
   auc = std::clamp(auc, 0., 1.);
-  const double variance = positive.placement_variance(negative, 1 - auc) + negative.placement_variance(positive, auc);
+  const double positive_effect = design_effect(positives, ones, groups.positives, negative, 1 - auc);
+  const double negative_effect = design_effect(negatives, weights, groups.negatives, positive, auc);
+  const double positive_size = positive.size() / positive_effect, negative_size = negative.size() / negative_effect;
+  const double variance = positive_effect * positive.placement_variance(negative, 1 - auc) +
+                          negative_effect * negative.placement_variance(positive, auc);
   // `trials` is the size of a binomial sample with that variance, which the Wilson interval needs. If the scores are
   // separated or all equal, the estimated variance is 0, and the size of the smaller group is the conservative choice.
-  const double trials = variance > 1e-20 ? auc * (1 - auc) / variance : std::min(positive.size(), negative.size());
+  const double trials = variance > 1e-20 ? auc * (1 - auc) / variance : std::min(positive_size, negative_size);
 
   // The threshold whose true FPR is kLowFpr has an observed FPR within `margin` of that.
-  const double margin = z * std::sqrt(kLowFpr * (1 - kLowFpr) / negative.size());
+  const double margin = z * std::sqrt(kLowFpr * (1 - kLowFpr) / negative_size);
   const auto tpr_at = [&](double fpr) {
-    return Proportion::wilson(positive.above(negative.threshold(fpr)), positive.size(), z);
+    return Proportion::wilson(positive.above(negative.threshold(fpr)), positive_size, z);
   };
   return {.auc = Proportion::wilson(auc, trials, z),
           .tpr = {tpr_at(kLowFpr).value, margin > kLowFpr ? 0 : tpr_at(kLowFpr - margin).low,

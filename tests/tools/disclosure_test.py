@@ -103,7 +103,7 @@ class Case(unittest.TestCase):
         RANDOM.bit_generator.state = np.random.PCG64(0).state  # A few in 100 datasets fail an audit, so each test has fixed data.
 
     def agon(self, words, code=0, *says):
-        done = subprocess.run([AGON, *shlex.split(words)], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=200)
+        done = subprocess.run([AGON, *shlex.split(words)], stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=200)
         self.assertEqual(done.returncode, code, done.stdout)
         for text in says:
             self.assertIn(text, done.stdout)
@@ -159,20 +159,71 @@ class Markers(Case):
         self.assert_unmarked()
 
     def test_messages(self):
-        said, sent = self.federate([f"--data {self.wide_table(name)}" for name in "ab"])
+        said, sent = self.federate([f"--data {self.wide_table(name)} --classes benign,malignant" for name in "ab"])
         self.assertIn(b"malignant", sent)
         self.assertIn("classes: benign, malignant", said[1])
         self.assertIn(f"site: {socket.gethostname()}-{hash_of(MARKER + 'a.csv')[:6]}", said[1])
         self.assertNotIn("contrasts", said[0])
         self.assert_unmarked(messages=sent, server=said[0].encode())
 
-    def test_a_site_is_asked_before_it_connects(self):
+
+class Names(Case):
+    """A site sends names from its data only if the user has confirmed them."""
+
+    def setUp(self):
+        super().setUp()
+        self.images = RANDOM.integers(0, 256, (40, 8, 8), np.uint8)
+        np.savez("named.npz", images=self.images, labels=["Smith", "Chen"] * 20)
+
+    def refused(self, flags):
+        """Returns the message of a join that must stop before it connects or writes."""
+        with socket.create_server(("127.0.0.1", 0)) as listener:
+            said = self.agon(f"join 127.0.0.1:{listener.getsockname()[1]} {flags} --trust-server --out site", 2, "nothing has been sent")
+            listener.setblocking(False)
+            self.assertRaises(BlockingIOError, listener.accept)
+        self.assertFalse(os.path.exists("site"))
+        return said
+
+    def consent(self, flags):
+        return re.search(r"--consent names-\w+$", self.refused(flags).strip())[0]
+
+    def test_no_terminal_is_no_yes(self):
+        for flags in "", "--quiet", "--check", "--json":
+            self.assertIn("--classes", self.refused(f"--data named.npz {flags}"))
+        self.refused("--data named.npz --consent yes")
+        np.savez("numbers.npz", images=self.images, labels=["4711", "4712"] * 20)
+        self.refused("--data numbers.npz")
+
+    def test_classes_and_consent_confirm(self):
+        _, sent = self.federate(["--data named.npz --name a --classes Chen,Smith", f"--data named.npz --name b {self.consent('--data named.npz')}"])
+        self.assertIn(b"Smith", sent)
+
+    def test_a_consent_does_not_cover_other_names(self):
+        np.savez("other.npz", images=self.images, labels=["Smith", "Garcia"] * 20)
+        self.refused(f"--data other.npz {self.consent('--data named.npz')}")
+
+    def test_classes_do_not_confirm_other_names(self):
+        files = [image(f"d/{i}.png") for i in range(40)]
+        data = f"--data {table('t.csv', file_name=files, label=['a', 'b'] * 20, smoker=[0, 0, 1, 1] * 10)} --attributes smoker --classes a,b"
+        self.assertIn("names of the attributes", self.refused(data))
+        self.assertIn(b"smoker", self.federate([f"{data} {self.consent(data)}"])[1])
+
+        for i in range(4):
+            image(f"task/imagesTr/case{i}_0000.png"), image(f"task/labelsTr/case{i}.png", values=np.eye(8, dtype=np.uint8))
+        Path("task/dataset.json").write_text(json.dumps({"channel_names": {"0": "Smith"}, "labels": {"background": 0, "Chen": 1}, "file_ending": ".png"}))
+        self.assertIn("contrasts and mask classes", self.refused("--data task"))
+
+    def test_a_terminal_is_asked(self):
         user, terminal = pty.openpty()
         self.addCleanup(os.close, user), self.addCleanup(os.close, terminal)
-        os.write(user, b"n\n")
-        command = [AGON, "join", f"127.0.0.1:{reserve_port()}", "--data", self.marked_table("a"), "--trust-server"]
-        self.assertEqual(subprocess.run(command, stdin=terminal, stderr=terminal, timeout=100).returncode, 2)
-        self.assertRegex(os.read(user, 1 << 16), b"(?s)benign, malignant.*Send it")
+        address = f"127.0.0.1:{reserve_port()}"
+        server = self.enterContext(subprocess.Popen([AGON, *f"serve --sites 1 --listen {address} --out run --quiet {FAST}".split()]))
+        self.addCleanup(server.kill)
+        for answer, code in (b"n\n", 2), (b"\n", 2), (b"y\n", 0):
+            os.write(user, answer)
+            command = [AGON, "join", address, "--data", "named.npz", "--trust-server", "--quiet"]
+            self.assertEqual(subprocess.run(command, stdin=terminal, stderr=terminal, timeout=100).returncode, code)
+            self.assertRegex(os.read(user, 1 << 16), b"(?s)Chen, Smith.*Send it")
 
 
 class Identifiers(Case):

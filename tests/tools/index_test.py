@@ -832,7 +832,7 @@ class Tables(Case):
     def test_a_site_is_read_as_it_joined(self):
         new("t.csv").write_text("file,kind,ward\n" + "".join(f"{i:03}.png,{'ab'[i % 2]},1\n" for i in range(6)))
         address = f"127.0.0.1:{reserve_port()}"
-        join = f"join {address} --data d/images --labels t.csv:kind --size 8 --out site --trust-server --device cpu --quiet"
+        join = f"join {address} --data d/images --labels t.csv:kind --classes a,b --size 8 --out site --trust-server --device cpu --quiet"
         site = subprocess.Popen([AGON, *join.split()], env=self.environment, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
         self.addCleanup(site.wait), self.addCleanup(site.kill)
         self.agon(f"serve --sites 1 --listen {address} {FAST.replace('--workers 2', '')} --out served")

@@ -284,10 +284,12 @@ TEST_F(Sites, DisplaceACheckWithAMisspelledClass) {
                                   "--set run.evaluate_every=0",
                                   port_));
   const auto check = [&](const std::string& data) {
-    return wait_exit(spawn("asks", join(data, "--size 8 --name late --check")), "asks");
+    return wait_exit(spawn("asks", join(data, fmt::format("--size 8 --name late --check --classes {},dog",
+                                                          data == "wrong" ? "Cat" : "cat"))),
+                     "asks");
   };
   ASSERT_EQ(check(folder_of("wrong", "Cat")).code, 0);
-  const pid_t one = spawn("one", join(folder_of("one", "cat"), "--size 8"));
+  const pid_t one = spawn("one", join(folder_of("one", "cat"), "--size 8 --classes cat,dog"));
   ASSERT_TRUE(logs("server", "site late must run --check again"));
   EXPECT_EQ(check("wrong").code, 3);
   EXPECT_EQ(check(folder_of("right", "cat")).code, 0);

@@ -153,24 +153,28 @@ class Releases(Case):
         for samples in "table", "split", "hidden", "animated", "two.npz", "test.npz", "arrays":
             with self.subTest(samples):
                 result = self.audit(samples)
-                self.assertEqual(result["verdict"], "review")
+                self.assertEqual((result["verdict"], result["memorization"]["verdict"]), ("review", "review"))
                 reason, = (one for one in result["reasons"] if "not audited" in one["text"])
                 self.assertEqual(reason["verdict"], "review")
                 self.assertIn(reason["text"], pathlib.Path("audit.html").read_text("utf-8"))
 
-    def test_an_outlier_does_not_hide_copies_among_floats(self):
+    def test_floats_of_an_ambiguous_range_are_refused(self):
         for low, high, outlier in (0, 1, 2.1), (0, 1, -0.3), (0, 1, 300), (-1, 1, 2.1), (0, 255, 300):
             with self.subTest(low=low, high=high, outlier=outlier):
                 floats = low + np.concatenate([self.fresh, self.real[:3]]) / 255 * (high - low)
                 floats[0, 0, 0] = outlier
                 np.save("x.npy", floats)
+                for command in "audit", "eval":
+                    self.assertIn(f"most images fit {low} to {high}", self.agon(f"{command} x.npy --data real.npy", 3))
+                np.save("x.npy", floats.clip(low, high))
                 self.assertEqual(self.audit("x.npy")["memorization"]["exact_copies"], 3)
         np.save("x.npy", np.concatenate([self.fresh, self.real[:3] / 255]))
-        self.assertIn("ambiguous", str(self.audit("x.npy")["reasons"]))
+        self.assertIn("ambiguous", self.agon("audit x.npy --data real.npy", 3))
+        np.save("x.npy", self.fresh.astype(np.int16) * 9 - 500)
+        self.assertIn("with 8 bits", self.agon("audit x.npy --data real.npy", 3))
         np.save("x.npy", self.fresh / 255)
         result = self.audit("x.npy")
         self.assertEqual(result["memorization"]["verdict"], "pass")
-        self.assertNotIn("ambiguous", str(result["reasons"]))
 
     def test_samples_from_elsewhere_do_not_pass_unless_membership_was_measured(self):
         np.save("x.npy", self.fresh)
@@ -452,7 +456,7 @@ class Sites(Case):
     def test_server_and_sites_are_told(self):
         np.savez("ct.npz", x=RANDOM.integers(-1000, 400, (40, 8, 8), np.int16), y=["normal", NFC] * 20)
         address, server = self.serve(f"--classes normal,{NFD} --data ct.npz --window 0:400")
-        sites = [self.start(f"join {address} --name {name} --data ct.npz --window {window} --trust-server --threads 1 --quiet")
+        sites = [self.start(f"join {address} --name {name} --data ct.npz --window {window} --classes normal,{NFC} --trust-server --threads 1 --quiet")
                  for name, window in (("a", "-1000:400"), ("b", "-160:240"))]
         for process in *sites, server:
             self.assertIn("the window is -1000:400 in site a, but -160:240 in site b", said := self.finish(process))

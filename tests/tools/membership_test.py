@@ -27,17 +27,31 @@ discriminator = {layers = ["flatten", "linear 128", "relu", "linear heads"], lea
 """
 
 
+def write(name, pixels, **columns):
+    """Writes a packed file with these images, and with a tensor of integers for each of `columns`."""
+    n = len(pixels) // SIDE**2
+    header = {key: {"dtype": "I32", "shape": [n], "data_offsets": [4 * n * i, 4 * n * (i + 1)]} for i, key in enumerate(columns)}
+    numbers = b"".join(struct.pack(f"<{n}i", *values) for values in columns.values())
+    header["images"] = {"dtype": "U8", "shape": [n, 1, SIDE, SIDE], "data_offsets": [len(numbers), len(numbers) + len(pixels)]}
+    text = json.dumps(header).encode()
+    pathlib.Path(name + ".safetensors").write_bytes(struct.pack("<Q", len(text)) + text + numbers + pixels)
+
+
 def pack(name, seed, labels, contrast=(60, 60)):
     """Writes images of Gaussian noise, whose standard deviation is contrast[label]."""
     rng = random.Random(seed)
     pixels = bytes(min(255, max(0, round(rng.gauss(128, contrast[label]) + 40 * (p % 2 - 0.5) * label)))
                    for label in labels for p in range(SIDE * SIDE))
-    n = len(labels)
-    header = json.dumps({
-        "labels": {"dtype": "I32", "shape": [n], "data_offsets": [0, 4 * n]},
-        "images": {"dtype": "U8", "shape": [n, 1, SIDE, SIDE], "data_offsets": [4 * n, 4 * n + len(pixels)]}}).encode()
-    pathlib.Path(name + ".safetensors").write_bytes(
-        struct.pack("<Q", len(header)) + header + struct.pack(f"<{n}i", *labels) + pixels)
+    write(name, pixels, labels=labels)
+
+
+def noise(seed, count):
+    return random.Random(seed).randbytes(count * SIDE**2)
+
+
+def jittered(seed, pixels, levels):
+    rng = random.Random(seed)
+    return bytes(min(255, max(0, value + rng.randint(-levels, levels))) for value in pixels)
 
 
 def agon(arguments):
@@ -132,6 +146,68 @@ class Membership(unittest.TestCase):
         result = audit("real.safetensors --data real.safetensors")
         self.assertEqual(result["membership"], {})
         self.assertIn("not trained on", result["membership_note"])
+
+    def attack(self, arguments, non_members):
+        """Returns the attack on the samples, which must have been measured on this many non-members."""
+        result = audit(arguments)
+        self.assertNotIn("membership", result["not_measured"], result["membership_note"])
+        self.assertEqual(result["membership"]["nearest_neighbor"]["non_members"], non_members)
+        return result["membership"]["nearest_neighbor"]
+
+    def test_held_out_images_that_look_alike_are_used(self):
+        for alike in 5, 43:
+            write("real", noise(1, 200))
+            write("real-test", jittered(2, noise(1, alike), 3) + noise(3, 43 - alike))
+            write("fake", noise(4, 200))
+            attack = self.attack("fake.safetensors --data real.safetensors", 43)
+            self.assertEqual((attack["flagged"], attack["inconclusive"], attack["lower_bound"]), (False, True, True))
+            self.assertTrue(self.attack("real.safetensors --data real.safetensors", 43)["flagged"])
+
+    def test_held_out_images_need_no_labels_or_shared_classes(self):
+        train("--iterations 2")
+        write("unseen", noise(1, 43))
+        self.assertFalse(self.attack("run --samples 200 --unseen unseen.safetensors", 43)["lower_bound"])
+        write("real", noise(2, 100), labels=[0, 1] * 50)
+        write("unseen", noise(1, 43), labels=[2] * 40 + [0] * 3)
+        self.assertEqual(self.attack("real.safetensors --data real.safetensors --unseen unseen.safetensors", 43)["auc"], 1)
+
+    def test_the_test_splits_of_sites_are_used(self):
+        os.mkdir("sites")
+        for n in range(2):
+            pack(f"sites/{n}", 10 + n, [0, 1] * 20)
+            pack(f"sites/{n}-test", 20 + n, [0, 1] * 10)
+        agon("train run.toml --iterations 2 --set data.sites=sites --out run --quiet")
+        self.attack("run --samples 200", 40)
+        shutil.copy("run/generator.safetensors", ".")
+        self.attack("generator.safetensors --samples 200 --data sites", 40)
+
+    def test_what_a_site_has_held_out_is_used(self):
+        os.mkdir("sites")
+        pack("sites/0", 10, [0, 1] * 200)
+        agon("train run.toml --iterations 2 --set data.sites=sites world.workers=1 --hold-out yes --out run --quiet")
+        result = audit()
+        attack = result["membership"]["nearest_neighbor"]
+        self.assertEqual((attack["members"], attack["non_members"]), (result["train_images"], 400 - result["train_images"]))
+
+    def test_fine_tuning_and_unknown_shards_give_lower_bounds(self):
+        train("--iterations 2 --set data.partition=diet data.fraction=0.25")
+        shutil.copy("run/generator.safetensors", ".")
+        self.assertTrue(self.attack("generator.safetensors --data real.safetensors --samples 200", 500)["lower_bound"])
+        agon("train run.toml --data real.safetensors --iterations 2 --set generator.init_from=run --out tuned --quiet")
+        self.assertTrue(self.attack("tuned --samples 200", 500)["lower_bound"])
+        pack("unseen", 3, [0, 1] * 20)
+        self.assertFalse(self.attack("tuned --samples 200 --unseen unseen.safetensors", 40)["lower_bound"])
+
+    def test_images_of_one_patient_are_not_independent(self):
+        def widths(**columns):
+            for name, seed in ("real", 1), ("real-test", 2):  # 20 patients with 8 similar images each
+                patients = b"".join(noise(100 * seed + patient, 1) * 8 for patient in range(20))
+                write(name, jittered(seed, patients, 20), **columns)
+            low, high = self.attack("fake.safetensors --data real.safetensors", 160)["auc_interval"]
+            return high - low
+
+        write("fake", noise(3, 200))
+        self.assertGreater(widths(groups=[i // 8 for i in range(160)]), 1.5 * widths())
 
     def test_says_why_discriminators_are_missing(self):
         train("--iterations 2")

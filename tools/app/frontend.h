@@ -43,8 +43,8 @@ struct Frontend {
   std::function<void(const std::string& folder)> on_stoppable = [](const std::string&) {};
   /// Runs when serve() returns to waiting for its sites, and ignores `stop` again.
   std::function<void()> on_waiting = [] {};
-  /// Asks a `question` that is answered with yes or no. Without anybody to ask, the answer is yes.
-  std::function<bool(const std::string& question)> confirm = [](const std::string&) { return true; };
+  /// Asks a `question` that is answered with yes or no. Without anybody to ask, the answer is no.
+  std::function<bool(const std::string& question)> confirm = [](const std::string&) { return false; };
   std::vector<std::string> command;    ///< The command line, for errors that suggest another; may be empty.
   std::shared_ptr<Observer> observer;  ///< Observes train() and serve(), after the run folder; may be null.
 

@@ -2,7 +2,8 @@
 #   keys/                        from `agon certificates keys --sites 3 --host server`
 #   data/site-K/                 the dataset of site K
 #   state/server/, state/site-K/ the run, and each site's checkpoints. Not volumes, which `down --volumes` deletes.
-# SERVER_OPTIONS are further flags of `agon serve`, and SITE_OPTIONS of `agon join`.
+# SERVER_OPTIONS are further flags of `agon serve`, and SITE_OPTIONS of `agon join`. A site has no terminal, so it
+# needs --classes or --consent there to send the names in its data.
 
 x-agon: &agon
   image: ${IMAGE:-agon}

@@ -105,6 +105,20 @@ TEST(Roc, IntervalsCoverTheTrueValues) {
   EXPECT_LE(tpr_misses, 20);
 }
 
+TEST(Roc, RepeatingTheScoresOfAGroupDoesNotNarrowTheInterval) {
+  HostRandom random(1, RandomStream::kNoise);
+  std::vector<float> scores(60), repeated;
+  std::vector<int32_t> groups;
+  for (float& score : scores) score = static_cast<float>(random.normal());
+  for (int32_t i = 0; i < 600; ++i) repeated.push_back(scores[i / 10]);
+  for (int32_t i = 0; i < 300; ++i) groups.push_back(i / 10);
+  const Roc once = compute_roc(std::span(scores).first(30), std::span(scores).last(30), std::vector<double>(30, 1));
+  const Roc grouped = compute_roc(std::span(repeated).first(300), std::span(repeated).last(300),
+                                  std::vector<double>(300, 1), 1, {groups, groups});
+  EXPECT_NEAR(grouped.auc.low, once.auc.low, 1e-6);
+  EXPECT_NEAR(grouped.auc.high, once.auc.high, 1e-6);
+}
+
 TEST(Roc, FewSeparatedScoresGiveNoCertainty) {
   const Roc roc = compute_roc(std::vector<float>(10, 1), std::vector<float>(20, 0), std::vector<double>(20, 1));
   EXPECT_NEAR(roc.auc.value, 1, 1e-12);
@@ -323,7 +337,7 @@ TEST(Audit, HandlesAnyShapeAndManyClassesOnAnyNumberOfThreads) {
   }
 }
 
-TEST(Audit, MeasuresNothingAmongVideoFrames) {
+TEST(Audit, PassesNothingAmongVideoFrames) {
   // A slow pan over a smooth scene.
   const auto frames = [](int64_t count, double first, double step, double deviation) {
     return make_images(count, [=](int64_t i, int64_t p) {
@@ -334,10 +348,11 @@ TEST(Audit, MeasuresNothingAmongVideoFrames) {
   const Dataset video = frames(100, 0, 0.125, 0);
   const Audit of_copies = audit_samples(cpu(), frames(100, 0, 0.125, 8), {video});
   const Audit of_others = audit_samples(cpu(), strokes(0, 100), {video, frames(50, 0.06, 0.25, 0)});
-  for (const nlohmann::json& json : {of_copies.to_json(), of_others.to_json()}) {
-    EXPECT_EQ(json["verdict"], "review");
-    EXPECT_EQ(json["not_measured"], nlohmann::json({"utility", "memorization", "membership"}));
-  }
+  EXPECT_EQ(of_copies.verdict, Verdict::kReview);
+  EXPECT_EQ(of_copies.to_json()["not_measured"], nlohmann::json({"utility", "memorization", "membership"}));
+  EXPECT_EQ(of_others.verdict, Verdict::kReview);
+  EXPECT_EQ(of_others.to_json()["not_measured"], nlohmann::json({"utility", "memorization"}));
+  EXPECT_TRUE(of_others.sample_attack.value().inconclusive());
   EXPECT_NE(of_others.membership_note.find("near copies"), std::string::npos);
   EXPECT_TRUE(check(video, video, std::nullopt).is_measured()) << "exact copies are still found";
 }

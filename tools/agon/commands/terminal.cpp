@@ -33,11 +33,11 @@ int terminal_columns() {
   return ioctl(STDERR_FILENO, TIOCGWINSZ, &size) == 0 && size.ws_col > 0 ? size.ws_col : 80;
 }
 
-/// Asks a yes-or-no `question` on the terminal. Returns true without asking if the process is not interactive.
+/// Asks a yes-or-no `question` on the terminal. Returns false without asking if the process is not interactive.
 bool ask_at_terminal(const std::string& question) {
-  if (isatty(STDIN_FILENO) != 1 || isatty(STDERR_FILENO) != 1) return true;
+  if (isatty(STDIN_FILENO) != 1 || isatty(STDERR_FILENO) != 1) return false;
   if (const pid_t foreground = tcgetpgrp(STDIN_FILENO); foreground > 0 && foreground != getpgrp())
-    return true;  // Reading would stop a background job.
+    return false;  // Reading would stop a background job.
   print_stderr("{} [y/N] ", question);
   return std::tolower(std::getchar()) == 'y';
 }

@@ -128,7 +128,8 @@ void add_join(CLI::App& program) {
   command->add_flag("--check", *check_only, "Print the run's settings, memory and traffic, and exit without training");
   command
       ->add_option("--consent", arguments->consent,
-                   "Join only with the settings for which --check has printed this value")
+                   "Send the names in the data without asking. The hash from --check also admits only those settings; "
+                   "the one that a refusal prints admits only those names")
       ->type_name("HASH");
   const auto add_size = [&](const char* flag, int64_t& bytes, const char* description) {
     command->add_option(flag, bytes, description)
@@ -161,6 +162,8 @@ void add_join(CLI::App& program) {
   command->add_flag("--quiet", arguments->quiet, "Do not print progress");
   add_read_options(*command, arguments->reading);
   command->footer(
+      "Names from the data, such as those of the classes, are sent only after a yes at a terminal, --classes or "
+      "--consent.\n"
       "Ctrl-C leaves the run, which continues without this site.\n"
       "If /etc/agon/policy.toml exists, it overrides weaker flags.\n\n"
       "Examples:\n"

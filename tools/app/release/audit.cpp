@@ -172,6 +172,7 @@ AuditResult audit(const AuditArguments& arguments, const Frontend& frontend, Gen
 
   result.notes.insert(result.notes.begin(), real.notes.begin(), real.notes.end());
   for (const std::string& doubt : doubts) result.add_reason(Verdict::kReview, doubt);
+  if (!doubts.empty()) result.memorization_verdict = std::max(result.memorization_verdict, Verdict::kReview);
   if (const std::string text = unfinished_text(spec); !text.empty())
     result.add_reason(Verdict::kPass, text + " Audit it again if the run goes on.");
   add_data_warnings(result, train, provenance, !arguments.unseen.empty());

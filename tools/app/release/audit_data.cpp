@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <filesystem>
+#include <set>
 #include <string_view>
 #include <unordered_set>
 
@@ -10,6 +11,7 @@
 #include "datasets/class_names.h"
 #include "datasets/float_samples.h"
 #include "datasets/formats/packed.h"
+#include "datasets/formats/signature.h"
 #include "datasets/held_out.h"
 #include "datasets/mixed_folder.h"
 #include "datasets/sites.h"
@@ -25,19 +27,61 @@ namespace {
 
 namespace fs = std::filesystem;
 
-/// Returns true if most images of `test` also occur in `train`, which shows that it was not held out.
-bool mostly_contained(const Dataset& test, const Dataset& train) {
-  if (test.is_points() || train.is_points()) return false;
-  if (test.is_float() || train.is_float()) return mostly_contained(quantize(test), quantize(train));
+/// Returns `test`. If most of its images also occur in `train`, which shows that it was not held out as a whole,
+/// returns only the others, or nothing if there are none.
+std::optional<Dataset> held_out_part(const Dataset& test, const Dataset& train) {
+  if (test.is_points() || train.is_points()) return test;
   const auto image = [](const Dataset& data, int64_t i) {
     return std::string_view(reinterpret_cast<const char*>(data.images()) + i * data.values_per_item(),
                             data.values_per_item());
   };
+  const Dataset test_pixels = quantize(test), train_pixels = quantize(train);
   std::unordered_set<std::string_view> known;
-  for (int64_t i = 0; i < train.count(); ++i) known.insert(image(train, i));
-  int64_t found = 0;
-  for (int64_t i = 0; i < test.count(); ++i) found += known.contains(image(test, i));
-  return 2 * found > test.count();
+  for (int64_t i = 0; i < train.count(); ++i) known.insert(image(train_pixels, i));
+  std::vector<int32_t> others;
+  for (int32_t i = 0; i < test.count(); ++i)
+    if (!known.contains(image(test_pixels, i))) others.push_back(i);
+  if (2 * std::ssize(others) >= test.count()) return test;
+  if (others.empty()) return std::nullopt;
+  return in_memory(subset(unpacked(test), std::move(others)));
+}
+
+/// Returns `data` with its labels numbered as those of `train`, if `train` has all of its classes.
+Dataset with_classes_of(const Dataset& train, const Dataset& data) {
+  const auto is_known = [&](const std::string& name) { return std::ranges::count(train.class_names(), name) > 0; };
+  if (data.class_names().empty() || !std::ranges::all_of(data.class_names(), is_known)) return data;
+  DatasetContents contents = data.contents();
+  apply_classes(train.class_names(), data.name(), contents.labels, contents.class_names);
+  return Dataset(std::move(contents));
+}
+
+/// Returns the datasets of the site at `path`: its packed files without their test splits, or else `path` itself.
+std::vector<std::string> datasets_of_site(const std::string& path) {
+  std::set<std::string> files;
+  std::error_code ignored;
+  for (const fs::directory_entry& entry : fs::directory_iterator(path, ignored))
+    if (entry.path().extension() == ".safetensors" && !is_generated(entry.path().string()))
+      files.insert(entry.path().string());
+  for (const std::string& file : std::set(files)) files.erase(test_sibling(file));
+  return files.empty() ? std::vector{path} : std::vector(files.begin(), files.end());
+}
+
+/// Returns the images that were left out of the sites at `paths`, as one dataset like `train`: their test splits, or
+/// what options.hold_out has set aside. Returns nothing if there are none.
+std::optional<Dataset> held_out_by_sites(const std::vector<std::string>& paths, ReadOptions options,
+                                         const Dataset& train) {
+  options.data_dependent = false;  // as in load_site()
+  std::vector<Dataset> splits;
+  for (const std::string& path : paths)
+    for (const std::string& file : datasets_of_site(path)) {
+      const bool holds_out = options.hold_out.value_or(false);
+      const DataSource data =
+          holds_out ? load_with_test(file, /*seed=*/1, options) : load_data(file, /*seed=*/1, options);
+      if (data.test) splits.push_back(*data.test);
+    }
+  if (splits.empty()) return std::nullopt;
+  if (splits.size() == 1) return with_classes_of(train, splits.front());
+  return with_classes_of(train, Sites({make_site("the held-out images", std::move(splits))}).local_dataset());
 }
 
 /// Returns the images of all `sites` as one training set. With several workers, also records their shards and names.
@@ -49,18 +93,6 @@ AuditData pooled_data(const Sites& sites) {
     for (size_t n = 0; n < site.workers.size(); ++n)
       data.worker_names.push_back(site.workers.size() == 1 ? site.site : fmt::format("{}, worker {}", site.site, n));
   return data;
-}
-
-/// Returns the dataset of a site with one worker: the packed file in the folder `path`, or else `path` itself.
-std::string only_dataset(const std::string& path) {
-  std::string found = path;
-  std::error_code ignored;
-  // Prefer a training file to its test split, whichever of the two the folder lists first.
-  for (const fs::directory_entry& entry : fs::directory_iterator(path, ignored))
-    if (const std::string file = entry.path().string();
-        file.ends_with(".safetensors") && (found == path || found == test_sibling(file)))
-      found = file;
-  return found;
 }
 
 /// Describes the data of each worker of `sites`, which must all be in this process.
@@ -75,12 +107,12 @@ std::vector<Provenance::Part> parts_of(const Sites& sites) {
 AuditSource site_data(const std::string& name, ReadOptions options) {
   options.data_dependent = false;
   const std::string path = require_data_path(name);
-  if (only_dataset(path) != path)
+  if (datasets_of_site(path).front() != path)
     if (const OtherData other = find_other_data(path, "packed"); !other.message.empty()) fail_mixed_folder(path, other);
   const Site site = load_site(path, "", options);
   const Sites sites({site});
   AuditSource source{.data = pooled_data(sites), .name = name, .parts = parts_of(sites)};
-  if (site.data.size() == 1) source.data.test = load_data(only_dataset(path), /*seed=*/1, options).test;
+  source.data.test = held_out_by_sites({path}, options, source.data.train);
   return source;
 }
 
@@ -104,7 +136,8 @@ AuditSource data_without_run(const std::optional<Provenance>& provenance, const 
                              const ReadOptions& options, const Frontend& frontend) {
   if (path == kInMemory) return single_dataset(open_dataset(path, options, /*seed=*/1, frontend), path);
   const std::string found = require_data_path(path);
-  if ((provenance && provenance->sites > 0) || only_dataset(found) != found) return site_data(path, options);
+  if ((provenance && provenance->sites > 0) || datasets_of_site(found).front() != found)
+    return site_data(path, options);
   // Training had a test split. Split the data in the same way, if that reproduces the recorded training images.
   if (provenance && provenance->test_split)
     if (AuditSource split = single_dataset(load_with_test(found, /*seed=*/1, options), path);
@@ -113,7 +146,8 @@ AuditSource data_without_run(const std::optional<Provenance>& provenance, const 
   return single_dataset(load_data(found, /*seed=*/1, options), path);
 }
 
-/// Opens the data of a run with data.sites. `path` or data.path supplies the held-out images, as in training.
+/// Opens the data of a run with data.sites. `path` or data.path supplies the held-out images, as in training; if it
+/// has none, the sites do.
 AuditSource all_sites_data(const Settings& settings, const std::string& path, const Frontend& frontend) {
   const ReadOptions options = data_options(settings);
   const uint64_t seed = config_of(settings).run.seed;
@@ -125,8 +159,12 @@ AuditSource all_sites_data(const Settings& settings, const std::string& path, co
                                                   : open_dataset(path, options, seed, frontend);
   const DataSource pooled = sites_data_source(open_sites(folder, options, frontend), eval_data ? &*eval_data : nullptr);
   AuditSource source{.data = pooled_data(*pooled.sites), .name = folder, .parts = parts_of(*pooled.sites)};
-  if (pooled.test && !mostly_contained(*pooled.test, source.data.train)) source.data.test = pooled.test;
-  if (!source.data.test) source.notes.push_back("With data.sites, the held-out images come from --data or data.path.");
+  if (pooled.test) source.data.test = held_out_part(*pooled.test, source.data.train);
+  if (!source.data.test && folder != kInMemory)
+    source.data.test = held_out_by_sites(list_sites(folder, options), options, source.data.train);
+  if (!source.data.test)
+    source.notes.push_back(
+        "With data.sites, the held-out images come from --data, data.path or the sites' test splits.");
   return source;
 }
 
@@ -171,7 +209,7 @@ Dataset load_unseen(const std::string& path, ReadOptions options, const Dataset&
   options.attributes = "none";
   options.keeps_rgb = train.channels() > 1;
   if (!options.keeps_rgb && options.depth == 0) options.channels = 1;
-  return load_data(require_data_path(path), /*seed=*/1, options).train;
+  return with_classes_of(train, load_data(require_data_path(path), /*seed=*/1, options).train);
 }
 
 /// Throws Error(kUsage) that asks for --data, and says why `source` does not tell which images were trained on. `run`
@@ -199,6 +237,7 @@ void check_provenance(AuditSource& real, const Provenance& provenance, const std
         "found. Audit with the unchanged training data, read with the same options.";
     return;
   }
+  data.is_given_to_training = true;
   if (!provenance.all_used && data.workers.workers() == 0)
     data.unknown = "Only some of these images were trained on, and only the run folder tells which.";
   if (!provenance.pretrained) return;

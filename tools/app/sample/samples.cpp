@@ -42,8 +42,8 @@ Dataset with_channels(const Dataset& images, int64_t channels) {
 
 /// Converts float images from other programs to 8-bit pixels, and guesses their range: [0, 1], [-1, 1], [0, 255], or
 /// `real_window` for values far beyond these. The guess counts how many images fit each range, so that one outlier
-/// cannot decide it. If the images suggest different ranges, appends a warning to `doubts`, which may be null.
-Dataset as_pixels(const Dataset& samples, const std::optional<Window>& real_window, std::vector<std::string>* doubts) {
+/// cannot decide it. Throws Error(kData) if the images suggest different ranges.
+Dataset as_pixels(const Dataset& samples, const std::optional<Window>& real_window) {
   if (samples.windows().empty()) return samples;
   const std::vector<float> values = denormalize(samples);
   const int64_t count = samples.count();
@@ -70,14 +70,17 @@ Dataset as_pixels(const Dataset& samples, const std::optional<Window>& real_wind
     window = {0, 255};
   else if (10 * negative > count)  // Bright images in [-1, 1] have no negative values, so 10% suffice.
     window = {-1, 1};
-  const std::string choice = fmt::format("{:g} is taken as black and {:g} as white", window.low, window.high);
-  log_warning("{} holds floats from {:g} to {:g}; {}", samples.name(), std::ranges::min(values),
-              std::ranges::max(values), choice);
+  const auto [low, high] = std::ranges::minmax(values);
   const bool has_mixed_scales = large > 0 && small > 0;
-  const bool is_window_unsure = is_wide ? beyond > 0 && !uses_real_window : negative > 0 && 2 * negative <= count;
-  if (doubts && (has_mixed_scales || is_window_unsure))
-    doubts->push_back(fmt::format(
-        "The range of the float samples is ambiguous: {}, which may hide copies. Audit them as 8-bit images.", choice));
+  const bool has_outliers = is_wide ? beyond > 0 && !uses_real_window : negative > 0 && window.low == 0;
+  if (has_mixed_scales || has_outliers)
+    fail(ErrorCode::kData,
+         "the range of the floats in {} is ambiguous: most images fit {:g} to {:g}, but the values run from {:g} to "
+         "{:g}; "
+         "clip all images to one range, or save them with 8 bits (uint8)",
+         samples.name(), window.low, window.high, low, high);
+  log_warning("{} holds floats from {:g} to {:g}; {:g} is taken as black and {:g} as white", samples.name(), low, high,
+              window.low, window.high);
   return quantize(rescale(samples, units_of(std::vector(samples.channels(), window), {})));
 }
 
@@ -119,7 +122,7 @@ std::vector<SkippedFile> unread_sample_files(const std::string& path, const RawS
 
 /// Adds a sentence to `doubts` for each part of the samples at `path` that the audit will not see, such as skipped
 /// files or a test split, because copies could hide there. `raw` is what the reader has returned. Also logs the
-/// reader's findings.
+/// reader's findings. Throws Error(kData) if the reader had to guess the window of the samples.
 void note_unread_samples(const std::string& path, const RawSource& raw, std::vector<std::string>& doubts) {
   std::vector<SkippedFile> unread = unread_sample_files(path, raw);
   std::erase_if(unread, [](const SkippedFile& file) { return !may_hold_images(file.name); });
@@ -142,8 +145,10 @@ void note_unread_samples(const std::string& path, const RawSource& raw, std::vec
     doubts.push_back(
         "The samples come with other arrays, which were not audited. Remove them, or audit them on their own.");
   if (!raw.train.is_float() && raw.train.pixel_info.window_is_from_data)
-    doubts.push_back(
-        "The window of the samples was computed from them, which may hide copies. Audit them as 8-bit images.");
+    fail(ErrorCode::kData,
+         "the samples in {} have more than 8 bits, but the real images have no window that says which values are black "
+         "and white; save the samples with 8 bits (uint8)",
+         path);
 }
 
 /// Returns `samples` with the soft labels from the dataset.json in `folder`, if it has any. If they do not match the
@@ -225,7 +230,7 @@ std::optional<Dataset> load_samples(const std::string& source, const Dataset& re
   const std::string path = is_synthetic(source) ? "./" + source : source;
   const DataSource splits = load_data(path, /*seed=*/1, options);
   const Dataset samples = doubts ? with_listed_soft_labels(splits.train, source, *doubts) : splits.train;
-  if (!real.is_float()) return with_channels(as_pixels(samples, real.pixel_info().window, doubts), real.channels());
+  if (!real.is_float()) return with_channels(as_pixels(samples, real.pixel_info().window), real.channels());
   if (samples.is_float()) warn_about_pixels(real.pixel_info(), real.name(), samples.pixel_info(), source);
   return samples.is_float() ? rescale(samples, units_of(real)) : samples;
 }

@@ -28,8 +28,8 @@
 #include "tools/app/format.h"
 #include "tools/app/host.h"
 #include "tools/app/sample_files.h"
-#include "tools/app/shared_text.h"
 #include "tools/app/sites/audit_log.h"
+#include "tools/app/sites/confirm_names.h"
 #include "tools/app/sites/registration.h"
 #include "tools/app/sites/shared_settings.h"
 #include "tools/app/sites/site_policy.h"
@@ -93,19 +93,6 @@ void check_join_arguments(const JoinArguments& arguments, const Address& address
     fail(ErrorCode::kUsage, "--name is {}, expected at most 100 characters and no \"/\"", arguments.name);
 }
 
-/// Shows all text in a site's metadata. Throws Error(kUsage) if the user then declines to send it.
-void confirm_metadata(const DatasetMetadata& site, const JoinArguments& arguments, const Frontend& frontend) {
-  show_text("the server and the other sites will get",
-            {{"site", {site.site}},
-             {"classes", site.classes},
-             {"attributes", site.annotations.attribute_names()},
-             {"images", {site.pixels.text()}},
-             {"warnings", warning_names(site.warnings)}},
-            frontend);
-  if (!arguments.quiet && arguments.consent.empty() && !frontend.confirm("Send it?"))
-    fail(ErrorCode::kUsage, "stopped; nothing has been sent");
-}
-
 /// Returns the size of the audit log in a site's `folder`, in bytes.
 int64_t audit_log_bytes(const std::string& folder) {
   std::error_code missing;
@@ -151,7 +138,7 @@ class SiteSession {
         address_(std::move(address)),
         log_(std::move(log)),
         site_(std::move(site)),
-        consent_(arguments_.server, arguments_.consent) {
+        consent_(arguments_.server, is_settings_hash(arguments_.consent) ? arguments_.consent : "") {
     frontend_.print("agon: warning: {}\n", kTrustWarning);
     const SiteLimits& limits = arguments_.limits;
     log_.write(check_only ? "check" : "join",
@@ -415,11 +402,12 @@ auto with_session(JoinArguments arguments, const Frontend& frontend, bool check_
   make_new_files_private();
   const auto monitor =
       std::make_shared<StatusMonitor>(frontend, "site", arguments.server, check_only ? "" : arguments.metrics);
-  Site site = load_site(arguments.data, arguments.name, data_options(arguments.reading));
+  const ReadOptions reading = data_options(arguments.reading);
+  Site site = load_site(arguments.data, arguments.name, reading);
   if (arguments.name.empty()) site.metadata.site = default_site_name(address, site.metadata.site);
   DatasetMetadata::from_json(site.metadata.to_json());  // validates the names locally
   if (!arguments.quiet) frontend.print("agon: site {} with {}\n", site.metadata.site, describe_site(site.metadata));
-  confirm_metadata(site.metadata, arguments, frontend);
+  confirm_names(site.metadata, {.lists_classes = !reading.classes.empty(), .consent = arguments.consent}, frontend);
   if (arguments.out.empty()) arguments.out = default_site_folder(site.metadata.site);
   const AuditLog log(Folder(arguments.out) / kAuditLogFile);
   address.audit = log.callback();

@@ -17,7 +17,7 @@ struct JoinArguments {
   std::string name;  ///< The site's name; by default from the certificate's file name, or the host name.
   std::string device = "auto";
   std::string out;      ///< Folder for the audit log, the checkpoints and the generator.
-  std::string consent;  ///< The only settings_hash() to accept; empty: the first one offered.
+  std::string consent;  ///< The only settings_hash() to accept, or the value that confirm_names() asks for.
   std::string metrics;  ///< [HOST:]PORT for /healthz and /metrics; empty: none.
   Credentials credentials;
   SiteLimits limits;
@@ -37,8 +37,8 @@ struct JoinResult {
 };
 
 /// Takes part in a run. Waits for a server that is not up yet, and reconnects after failures. Throws Error(kUsage) if
-/// the site's policy refuses the run, Error(kData) for bad data or a faulty server, and Error(kRun) if the run fails.
-/// It needs a process of its own: it sets the umask, and exits if it exceeds `limits`.
+/// the site's policy refuses the run or its names are not confirmed, Error(kData) for bad data or a faulty server, and
+/// Error(kRun) if the run fails. It needs a process of its own: it sets the umask, and exits if it exceeds `limits`.
 JoinResult join(const JoinArguments& arguments, const Frontend& frontend);
 
 /// Returns the folder that the site with this name uses if JoinArguments::out is empty.

@@ -115,7 +115,8 @@ AuditFinding memorization_finding(const Audit& audit) {
   if (!found.is_measured()) return {"Memorization: not measured", kNearCopiesNote, verdict_style(verdict)};
   const auto headline = [&] {
     if (verdict == Verdict::kFail) return "Memorization: the samples copy training images";
-    if (verdict == Verdict::kReview) return "Memorization: look at the closest samples";
+    if (found.verdict() == Verdict::kReview) return "Memorization: look at the closest samples";
+    if (verdict == Verdict::kReview) return "Memorization: not measured for all samples";
     return audit.data.incomplete.empty() ? "Memorization: no sign of copying"
                                          : "Memorization: not measured for all training images";
   };
@@ -428,10 +429,11 @@ Html image_pairs(const Audit& audit, const std::vector<int64_t>& samples) {
   Html figures;
   for (const int64_t sample : samples) {
     const Match& match = audit.memorization.matches[sample];
-    figures += html(
-        "<figure>{}{}<small class=\"{}\">ratio {:.2f}{}</small></figure>\n",
-        embedded_image(audit.samples, sample, "sample"), embedded_image(audit.searched, match.index, "training image"),
-        audit.memorization.is_copy(sample) ? "bad" : "soft", match.ratio, match.in_features ? " in features" : "");
+    const char* const where = match.in_features ? " in features" : match.in_part ? " in a part" : "";
+    figures += html("<figure>{}{}<small class=\"{}\">ratio {:.2f}{}</small></figure>\n",
+                    embedded_image(audit.samples, sample, "sample"),
+                    embedded_image(audit.searched, match.index, "training image"),
+                    audit.memorization.is_copy(sample) ? "bad" : "soft", match.ratio, where);
   }
   return html("<div class=pairs>\n{}</div>\n", figures);
 }
@@ -512,7 +514,8 @@ Html membership_section(const Audit& audit) {
 constexpr const char* kAuditLimits = R"html(<h2>What this audit cannot tell you</h2>
 <p><b>Passing is not a privacy guarantee.</b> The search finds copies of whole images, also with noise, blur or
 another brightness, and if they are mirrored, inverted, shifted by up to a tenth, rotated by up to 10 degrees or cropped to 80%.
-It misses some of these, larger changes, copies of a part of an image, and new images of the same person. The membership inference attacks are simple ones, and measure an average over images. An attacker who trains
+It also finds copies of which up to a third is covered, if the rest has not moved and shows enough detail.
+It misses some of these, larger changes, and new images of the same person. The membership inference attacks are simple ones, and measure an average over images. An attacker who trains
 shadow models, uses the generator's weights or sees the messages during training may do better, above all on unusual images.</p>
 )html";
 
