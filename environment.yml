@@ -20,6 +20,7 @@ dependencies:
   - hdf5
   # The default build links LZO, which would bring the GPL into the wheel.
   - libarchive * lgpl*
+  - libcurl
   - libgrpc
   # For its copy of GDCM, because the package gdcm lacks the headers.
   - libitk-devel>=5.4.7,<5.5
@@ -39,7 +40,7 @@ dependencies:
   - tomlplusplus
   - xxhash
   - zlib
-  # For the tests. agon also runs curl to download pretrained models.
+  # For the tests
   - curl
   - python=3.13
   - numpy
@@ -49,5 +50,6 @@ dependencies:
   - cuda-nvcc
   - cuda-cuobjdump
   - libcublas-dev
-  - cudnn=9
+  # 9.10 is the last version for sm_70.
+  - cudnn=9.10
   - nccl

@@ -89,6 +89,7 @@ set(AGON_DISTRIBUTED_SOURCES
     engine/checkpoint/run_state.cpp
     engine/comm/communicator.cpp
     engine/comm/environment.cpp
+    engine/comm/launcher.cpp
     engine/comm/open.cpp
     engine/comm/p2p_batch.cpp
     engine/comm/rendezvous.cpp
@@ -116,5 +117,7 @@ set(AGON_DISTRIBUTED_SOURCES
     engine/sim/simulated_clock.cpp)
 
 set(AGON_PRETRAINED_SOURCES
+    engine/pretrained/hub_client.cpp
+    engine/pretrained/hub_environment.cpp
     engine/pretrained/hugging_face.cpp
     engine/pretrained/pretrained_layer.cpp)

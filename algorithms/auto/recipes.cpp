@@ -1,6 +1,8 @@
 // The recipes of the preset `auto`, and their shared parts. An "accuracy" in the comments is that of a classifier that
 // was trained on generated samples and tested on real images, with 10 IID workers and one seed unless stated otherwise;
 // tools/experiments/reports/auto.md has the whole search.
+#include <atomic>
+#include <chrono>
 #include <cmath>
 
 #include "algorithms/auto/auto_rules.h"
@@ -146,7 +148,8 @@ void choose_data_parallel(Settings& settings, const Problem& problem, bool has_b
 
 /// Returns the pretrained model for the feature discriminators, or "" for none, as when the user has chosen the
 /// discriminator. If discriminator.backbone is "auto", returns the default model only if `by_default` is set, the
-/// images are gray or RGB, and the run is long enough. Warns once if that model cannot be found or downloaded.
+/// images are gray or RGB, and the run is long enough. Warns if this machine is offline and lacks that model. Throws
+/// Error(kData) if its download fails in any other way.
 std::string choose_backbone(const Settings& settings, const Problem& problem, bool by_default) {
   if (!is_automatic(settings, "discriminator")) return "";
   const RunConfig& config = config_of(settings);
@@ -161,12 +164,19 @@ std::string choose_backbone(const Settings& settings, const Problem& problem, bo
     steps = 20;
   const bool is_short =
       config.run.iterations.word.empty() ? config.run.iterations.value * steps < 1000 : problem.relative_tflop() < 0.5;
-  static bool is_missing = false;  // A failure is remembered, because each download attempt may wait for a timeout.
+  // Being offline is remembered for a while, because each attempt may wait for a timeout.
+  static std::atomic<std::chrono::steady_clock::time_point> offline_until;
   const bool is_gray_or_rgb = problem.image.channels == 1 || problem.image.channels == 3;
-  if (!by_default || !is_gray_or_rgb || is_short || is_missing) return "";
-  const std::string reason = model_problem(kDefaultBackbone);
+  if (!by_default || !is_gray_or_rgb || is_short || std::chrono::steady_clock::now() < offline_until.load()) return "";
+  std::string reason;
+  try {
+    reason = model_problem(kDefaultBackbone);
+  } catch (const Error& error) {
+    fail(error.code(), "{}; the model is the backbone of `auto`, which discriminator.backbone=none turns off",
+         error.what());
+  }
   if (reason.empty()) return kDefaultBackbone;
-  is_missing = true;
+  offline_until = std::chrono::steady_clock::now() + std::chrono::minutes(1);
   log_warning(
       "warning: training without a pretrained backbone, with which samples are much sharper (a Frechet distance "
       "that is lower by a third to three quarters): {}. Name the folder as discriminator.backbone, or set that to "

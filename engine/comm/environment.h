@@ -16,9 +16,9 @@ struct Rendezvous {
   std::string job;  ///< job ID; rank 0 rejects processes with another one
 };
 
-/// Reads the rendezvous from MASTER_ADDR, MASTER_PORT, WORLD_SIZE and RANK, like torch.distributed's env:// method.
-/// Under mpirun and srun the first two suffice. Returns nullopt without MASTER_ADDR or a rank, and for a single
-/// process; warns if SLURM has more tasks. Throws Error(kUsage) if another variable is missing or out of range.
+/// Reads the address from MASTER_ADDR and MASTER_PORT, like torch.distributed's env:// method, and the rank and the
+/// size from innermost_launcher(). Returns nullopt without MASTER_ADDR or a launcher, and for a single process. Throws
+/// Error(kUsage) if another variable is missing or out of range, or if sizes disagree.
 std::optional<Rendezvous> rendezvous_from_env();
 
 /// Connects all ranks over gRPC and blocks until they have joined. Throws Error(kUsage) if the gRPC plugin is missing,
@@ -31,7 +31,7 @@ inline constexpr const char* kLaunchStatus = "AGON_LAUNCH_STATUS";
 /// false if another process reported first or the launcher is gone.
 bool report_exit_code(int exit_code);
 
-/// Returns the number of processes that mpirun or another PMI launcher has started, or 1 without such a launcher.
+/// Returns the number of processes that mpirun or mpiexec has started, or 1 without such a launcher. Never throws.
 int mpi_world_size();
 
 }  // namespace agon

@@ -1,25 +1,22 @@
 // The cache has the layout of huggingface_hub: models--OWNER--MODEL/snapshots/REVISION/FILE, and refs/main with the
-// revision. Downloads run the system's curl, which knows its certificates and proxies; agon links no HTTP client.
-#include <fcntl.h>
-#include <spawn.h>
+// revision.
 #include <sys/stat.h>
-#include <sys/wait.h>
 #include <unistd.h>
 
 #include <algorithm>
-#include <cstring>
 #include <filesystem>
 #include <map>
+#include <memory>
 #include <mutex>
-#include <sstream>
 
 #include "engine/io/files.h"
 #include "engine/io/folder.h"
 #include "engine/io/sha256.h"
 #include "engine/nn/graph/model_hub.h"
+#include "engine/pretrained/hub_client.h"
+#include "engine/pretrained/hub_environment.h"
 #include "engine/text.h"
 #include "kernels/error.h"
-#include "kernels/runtime/cache_folder.h"
 #include "kernels/runtime/log.h"
 
 namespace agon {
@@ -34,6 +31,8 @@ struct Pin {
 
 constexpr const char* kConfig = "config.json";
 constexpr const char* kWeights = "model.safetensors";
+constexpr const char* kTeacher = "teacher.safetensors";
+constexpr size_t kMaxConfigBytes = 100'000'000;
 constexpr size_t kMaxPinnedBytes = 110'000'000;
 
 /// Returns the models that agon is tested with.
@@ -64,19 +63,6 @@ ModelSource& model_source() {
   return source;
 }
 
-bool is_hex(const std::string& text, size_t digits) {
-  return text.size() == digits && text.find_first_not_of("0123456789abcdef") == std::string::npos;
-}
-
-std::string env_or(const char* name, const std::string& otherwise) {
-  return env_var(name).empty() ? otherwise : env_var(name);
-}
-
-bool env_flag(const char* name) {
-  const std::string value = ascii_lower(env_var(name));
-  return value == "1" || value == "on" || value == "yes" || value == "true";
-}
-
 std::string sha256_of_file(const std::string& path) { return sha256_of(MappedFile(path).bytes()); }
 
 /// Returns sha256_of_file(), cached until the file changes, because the hash is checked whenever a network is built.
@@ -91,25 +77,22 @@ std::string remembered_sha256(const std::string& path) {
   return hash;
 }
 
-/// Returns the HTTP headers in `text` by lowercase name, without quotes. The first value of a repeated header counts.
-std::map<std::string, std::string> parse_http_headers(const std::string& text) {
-  std::map<std::string, std::string> headers;
-  std::istringstream lines(text);
-  for (std::string line; std::getline(lines, line);)
-    if (const size_t colon = line.find(':'); colon != std::string::npos) {
-      std::string value = trimmed(line.substr(colon + 1));
-      std::erase(value, '"');
-      headers.emplace(ascii_lower(line.substr(0, colon)), value);
+/// Returns a sink that writes a download to `draft`, a file that will get the name `path` or another.
+HubClient::Sink file_sink(std::unique_ptr<AtomicFile>& draft, const std::string& path) {
+  return [&draft, path](int64_t offset, std::string_view bytes) {
+    if (offset == 0) {
+      draft.reset();  // first, because an earlier draft may hold the lock on its temporary name
+      draft = std::make_unique<AtomicFile>(path);
     }
-  return headers;
+    draft->write(bytes.data(), bytes.size());
+  };
 }
 
 /// Manages one model's folder in the cache. If a local folder has the model's name, it is used in place of the cache.
 class CachedModel {
  public:
   explicit CachedModel(const std::string& name) : name_(name), pin_(pin_of(name)), revision_(pin_.revision) {
-    const std::string home = env_or("HF_HOME", env_or("XDG_CACHE_HOME", env_var("HOME") + "/.cache") + "/huggingface");
-    folder_ = env_or("HF_HUB_CACHE", home + "/hub") + "/models--" + std::string(name).replace(name.find('/'), 1, "--");
+    folder_ = hub_cache_folder() + "/models--" + std::string(name).replace(name.find('/'), 1, "--");
     std::error_code ignored;
     is_local_ = std::filesystem::is_directory(name, ignored);
     if (is_local_) folder_ = name;
@@ -123,15 +106,7 @@ class CachedModel {
 
   /// Returns the paths of the model's files, after downloading them if necessary and checking the pinned hashes.
   ModelFiles files() {
-    if (needs_download()) {
-      if (!model_source() && env_flag("HF_HUB_OFFLINE"))
-        fail_download("it is not in " + folder_ + ", and HF_HUB_OFFLINE is set");
-      if (std::error_code error; !std::filesystem::create_directories(folder_, error) && error)
-        fail_download(
-            fmt::format("cannot create {} ({}); HF_HUB_CACHE selects another cache", folder_, error.message()));
-      const FileLock lock(folder_ + "/.lock", FileLock::IfTaken::kWait);  // One process downloads for all.
-      if (!is_complete()) download_all();
-    }
+    if (needs_download()) model_source() ? receive_from_server() : download_from_hub();
     for (const auto& [file, hash] : {std::pair{kConfig, pin_.config}, {kWeights, pin_.weights}})
       if (const std::string found = hash.empty() ? "" : remembered_sha256(path(file)); found != hash)
         fail(ErrorCode::kData, "{} is corrupt: expected the SHA-256 hash {}, found {}; remove {} to download it again",
@@ -149,114 +124,82 @@ class CachedModel {
            std::filesystem::exists(path(kWeights), ignored);
   }
 
-  [[noreturn]] void fail_download(const std::string& reason) const {
-    for (const char* file : {"/.body", "/.headers", "/.errors", "/.lock"}) unlink((folder_ + file).c_str());
-    rmdir(folder_.c_str());  // if it is empty
-    fail(ErrorCode::kData,
-         "cannot get the model {}: {}. Check the name and the network, or pass a folder with its {} and {} instead",
-         name_, reason, kConfig, kWeights);
+  /// Calls `fetch`, which stores the model's files, unless another process does that first. One downloads for all.
+  void fill_cache(const std::function<void()>& fetch) {
+    if (std::error_code error; !std::filesystem::create_directories(folder_, error) && error)
+      fail_download(name_,
+                    fmt::format("cannot create {} ({}); HF_HUB_CACHE selects another cache", folder_, error.message()));
+    const std::string lock_path = folder_ + "/.lock";
+    const FileLock lock(lock_path, FileLock::IfTaken::kWait);
+    if (is_complete()) return;
+    log_warning("downloading {}{} into {}", name_, model_source() ? " from the server" : "", folder_);
+    try {
+      make_folder(folder_);  // The previous holder of the lock may have failed, and removed it.
+      fetch();
+    } catch (const Error&) {
+      unlink(lock_path.c_str());
+      rmdir(folder_.c_str());  // if it is empty
+      throw;
+    }
   }
 
-  /// Fetches the model's files into the cache: from the model_source() if there is one, and otherwise from the Hub.
-  void download_all() {
-    log_warning("downloading {}{} into {}", name_, model_source() ? " from the server" : "", folder_);
-    if (model_source()) {
-      receive(kConfig, pin_.config);
-      receive(kWeights, pin_.weights);
-      return;
-    }
-    if (!is_hex(revision_, 40)) revision_ = "main";
-    download(kConfig, pin_.config);
-    // A generator may come with a teacher network. Fetch that first, because the weights mark the model as complete.
-    try {
-      if (read_text(path(kConfig)).find("\"teacher\": true") != std::string::npos) download("teacher.safetensors", "");
-    } catch (const Error& error) {  // A missing teacher is no error: the owner may have withheld it.
-      if (std::string_view(error.what()).find("error: 404") == std::string_view::npos) throw;
-    }
-    download(kWeights, pin_.weights);
+  /// Throws DownloadError unless `bytes`, the contents of `file`, have the hash `expected` or that is empty.
+  void check_hash(const char* file, std::span<const std::byte> bytes, const std::string& expected) const {
+    if (const std::string found = expected.empty() ? "" : sha256_of(bytes); found != expected)
+      fail_download(name_, fmt::format("expected its {} to have the SHA-256 hash {}, but the server sent one with {}",
+                                       file, expected, found));
+  }
+
+  /// Fetches the files of a pinned model part by part from the model_source().
+  void receive_from_server() {
+    fill_cache([&] {
+      for (const auto& [file, hash] : {std::pair{kConfig, pin_.config}, {kWeights, pin_.weights}}) {
+        std::string bytes;
+        // The first part that is not full ends the file.
+        for (int64_t part = 0; std::ssize(bytes) == part * kModelPartBytes && bytes.size() < kMaxPinnedBytes; ++part)
+          bytes += model_source()(hash, part);
+        check_hash(file, std::as_bytes(std::span(bytes)), hash);
+        make_folder(folder_ + "/snapshots/" + revision_);
+        write_atomically(path(file), bytes);
+      }
+    });
+  }
+
+  /// Fetches the model's files from the Hub, and checks them against the pinned hashes or else those that it reports.
+  void download_from_hub() {
+    if (const std::string variable = hub_offline_variable(); !variable.empty())
+      fail_download(name_, fmt::format("it is not in {}, and {} is set", folder_, variable), /*is_offline=*/true);
+    // The first request comes before any write, so that an offline machine needs no writable cache.
+    HubClient hub(name_, is_hex(revision_, 40) ? revision_ : "main");
+    std::string config;
+    const std::string reported = hub.download(kConfig, [&](int64_t offset, std::string_view bytes) {
+      config.replace(offset, std::string::npos, bytes);
+      if (config.size() > kMaxConfigBytes) fail_download(name_, "its config.json is too large; check the name");
+    });
+    check_hash(kConfig, std::as_bytes(std::span(config)), pin_.config.empty() ? reported : pin_.config);
+    fill_cache([&] { download_weights(hub, config); });
+  }
+
+  /// Downloads the networks that `config` describes, and stores all files once they are complete.
+  void download_weights(HubClient& hub, const std::string& config) {
+    // A generator may come with a teacher network. A missing teacher is no error: the owner may have withheld it.
+    std::unique_ptr<AtomicFile> teacher;
+    std::optional<std::string> teacher_hash;
+    if (config.find("\"teacher\": true") != std::string::npos)
+      teacher_hash = hub.download_if_present(kTeacher, file_sink(teacher, folder_ + "/" + kTeacher));
+    if (teacher_hash) check_hash(kTeacher, MappedFile(teacher->draft_path()).bytes(), *teacher_hash);
+    std::unique_ptr<AtomicFile> weights;
+    const std::string reported = hub.download(kWeights, file_sink(weights, folder_ + "/" + kWeights));
+    check_hash(kWeights, MappedFile(weights->draft_path()).bytes(), pin_.weights.empty() ? reported : pin_.weights);
+
+    revision_ = hub.revision();
+    make_folder(folder_ + "/snapshots/" + revision_);
+    write_atomically(path(kConfig), config);
+    if (teacher_hash) teacher->commit_as(path(kTeacher));
+    weights->commit_as(path(kWeights));  // last, because the weights mark the model as complete
     if (!pin_.revision.empty()) return;
     make_folder(folder_ + "/refs");
     write_atomically(folder_ + "/refs/main", revision_);
-  }
-
-  /// Fetches a pinned file part by part from the model_source(), checks its `hash`, and stores it in the cache.
-  void receive(const char* file, const std::string& hash) {
-    std::string bytes;
-    // The first part that is not full ends the file.
-    for (int64_t part = 0; std::ssize(bytes) == part * kModelPartBytes && bytes.size() < kMaxPinnedBytes; ++part)
-      bytes += model_source()(hash, part);
-    if (const std::string found = sha256_of(std::as_bytes(std::span(bytes))); found != hash)
-      fail_download(fmt::format("expected its {} to have the SHA-256 hash {}, but the server sent one with {}", file,
-                                hash, found));
-    make_folder(folder_ + "/snapshots/" + revision_);
-    write_atomically(path(file), bytes);
-  }
-
-  /// Downloads a file, and checks it against `hash`, or else against the one that the Hub reports.
-  void download(const char* file, std::string hash) {
-    const std::string body = folder_ + "/.body";
-    std::map<std::string, std::string> headers = run_curl(file, body);
-    if (revision_ == "main") revision_ = headers["x-repo-commit"];
-    if (!is_hex(revision_, 40)) fail_download("the server reported no revision, as the Hugging Face Hub would");
-    // For a large file, the Hub's ETag is its SHA-256 hash.
-    const std::string& tag = headers[headers.contains("x-linked-etag") ? "x-linked-etag" : "etag"];
-    if (hash.empty() && is_hex(tag, 64)) hash = tag;
-    if (const std::string found = sha256_of_file(body); !hash.empty() && found != hash)
-      fail_download(fmt::format("expected its {} to have the SHA-256 hash {}, found {}", file, hash, found));
-    make_folder(folder_ + "/snapshots/" + revision_);
-    write_atomically(path(file), MappedFile(body).bytes());
-    for (const char* temporary : {"/.body", "/.headers", "/.errors"}) unlink((folder_ + temporary).c_str());
-  }
-
-  /// Downloads `file` with curl to the path `body`. Returns the response headers by lowercase name; if redirects repeat
-  /// a header, the first value counts. Throws Error(kData) if the download fails.
-  std::map<std::string, std::string> run_curl(const char* file, const std::string& body) const {
-    const std::string url =
-        fmt::format("{}/{}/resolve/{}/{}", env_or("HF_ENDPOINT", "https://huggingface.co"), name_, revision_, file);
-    const std::string seconds = env_or("HF_HUB_DOWNLOAD_TIMEOUT", "30");
-    const std::string header_file = folder_ + "/.headers";
-    const bool shows_progress = file == kWeights && isatty(STDERR_FILENO) && !env_flag("HF_HUB_DISABLE_PROGRESS_BARS");
-    std::vector<std::string> arguments = {"curl", "--fail", "--location", "--globoff", "--proto", "=http,https"};
-    arguments.insert(arguments.end(), {"--connect-timeout", seconds, "--speed-time", seconds, "--speed-limit", "1000"});
-    arguments.insert(arguments.end(), {"--max-filesize", "8000000000", "--dump-header", header_file});
-    arguments.insert(arguments.end(), {"--output", body, "--header", "@-", "--url", url});
-    if (shows_progress)
-      arguments.push_back("--progress-bar");
-    else
-      arguments.insert(arguments.end(), {"--silent", "--show-error", "--stderr", folder_ + "/.errors"});
-    // The token goes to curl's standard input ("@-" above), because other users can read a process's arguments.
-    const std::string token = env_var("HF_TOKEN").substr(0, 1024);
-    const std::string authorization = token.empty() ? "" : "Authorization: Bearer " + token + "\n";
-    if (spawn_curl_and_wait(arguments, authorization) != 0)
-      fail_download(shows_progress ? "curl failed" : trimmed(read_text(folder_ + "/.errors")));
-    return parse_http_headers(read_text(header_file));
-  }
-
-  /// Runs curl with `input`, which must fit into a pipe's buffer, as its standard input. Returns its wait status.
-  int spawn_curl_and_wait(std::vector<std::string>& arguments, const std::string& input) const {
-    std::vector<char*> argv;
-    for (std::string& argument : arguments) argv.push_back(argument.data());
-    argv.push_back(nullptr);
-
-    int ends[2];
-    if (pipe2(ends, O_CLOEXEC) != 0) fail_download(std::strerror(errno));
-    const int read_end = ends[0];
-    const int write_end = ends[1];
-    int error = write(write_end, input.data(), input.size()) < 0 ? errno : 0;
-    close(write_end);
-
-    posix_spawn_file_actions_t actions;
-    posix_spawn_file_actions_init(&actions);
-    posix_spawn_file_actions_adddup2(&actions, read_end, STDIN_FILENO);
-    pid_t process = 0;
-    if (error == 0) error = posix_spawnp(&process, "curl", &actions, nullptr, argv.data(), environ);
-    posix_spawn_file_actions_destroy(&actions);
-    close(read_end);
-    if (error != 0) fail_download(fmt::format("cannot run curl ({}); install it", std::strerror(error)));
-
-    int status = 0;
-    while (waitpid(process, &status, 0) < 0 && errno == EINTR) continue;
-    return status;
   }
 
   std::string name_;

@@ -20,9 +20,9 @@
 namespace agon {
 namespace {
 
-/// Returns the number of ranks that the launcher started on this machine.
+/// Returns the number of ranks that the innermost launcher started on this machine.
 int local_world_size() {
-  for (const char* name : {"OMPI_COMM_WORLD_LOCAL_SIZE", "LOCAL_WORLD_SIZE"})
+  for (const char* name : {"LOCAL_WORLD_SIZE", "OMPI_COMM_WORLD_LOCAL_SIZE", "MPI_LOCALNRANKS"})
     if (const char* number = std::getenv(name)) return std::max(1, std::atoi(number));
   return 1;
 }

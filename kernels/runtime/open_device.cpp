@@ -103,7 +103,9 @@ std::shared_ptr<Device> open_best(int threads) {
 std::string cpu_libraries() { return cpu::libraries(); }
 
 int default_gpu_index(int devices) {
-  // torchrun under SLURM sets the last two variables, and only LOCAL_RANK refers to its own processes.
+  // Launchers nest, and the innermost one counts. torchrun is inside any other, and srun outside.
+  if (const char* number = std::getenv("LOCAL_RANK"); number && std::getenv("RANK"))
+    return std::max(0, std::atoi(number)) % devices;
   for (const char* name : {"OMPI_COMM_WORLD_LOCAL_RANK", "MPI_LOCALRANKID", "LOCAL_RANK", "SLURM_LOCALID"})
     if (const char* number = std::getenv(name)) return std::max(0, std::atoi(number)) % devices;
   return 0;

@@ -29,11 +29,13 @@ class AlgoCheck : public testing::Test {
   void TearDown() override { control() = {}; }
 
   Names wrong(const ops::Gemm& op, decltype(&cuda::gemm_algos) algos = cuda::gemm_algos) {
-    return cuda::find_wrong_algos(op, algos, context_);
+    return cuda::check_algos(op, algos, context_).wrong;
   }
   Names wrong(const ops::Convolution& op, decltype(&cuda::convolution_algos) algos = cuda::convolution_algos) {
-    return cuda::find_wrong_algos(op, algos, context_);
+    return cuda::check_algos(op, algos, context_).wrong;
   }
+
+  cuda::Context& context() { return context_; }
 
  private:
   cuda::Context context_{0, "cuda-emulated"};
@@ -171,6 +173,57 @@ TEST_F(AlgoCheck, JudgesALoneAlgoOnSparseOperands) {
   EXPECT_EQ(wrong(ops::Gemm{1, 1, 1, 1 << 21}, cublas), Names{});
   control().blas_factor = 1.001f;
   EXPECT_EQ(wrong(ops::Gemm{1, 1, 1, 1 << 21}, cublas), Names{"cublas"});
+}
+
+TEST_F(AlgoCheck, AnAlgoThatCouldNotBeComparedIsNotUsed) {
+  static int runs = 0;
+  const auto flaky_first = [](cuda::Context& context, const ops::Gemm& op) {
+    const auto fail_once = [] {
+      if (runs++ == 0) fail(ErrorCode::kRun, "no workspace");
+    };
+    return std::vector<cuda::Algo>{{"flaky", fail_once}, cuda::gemm_algos(context, op).back()};
+  };
+  auto* const data = static_cast<float*>(context().memory().allocate(3 * sizeof(float)));
+  cuda::launch(context(), ops::Fill{1, 3, {data, 0}, 1.f});
+  // With `accumulate`, nothing is timed, so the first algorithm that remains is used.
+  const ops::Gemm op{1, 1, 1, 1, false, false, {data, 0}, {data + 1, 0}, {data + 2, 0}, /*accumulate=*/true};
+  runs = 0;
+  context().autotuner().run("flaky", op, +flaky_first, context());
+  EXPECT_EQ(runs, 1);
+}
+
+TEST_F(AlgoCheck, StopsWithoutTheMemoryToCompare) {
+  const auto error_of_gemm = [] {
+    const auto device = open_device("cuda-emulated");
+    const Buffer<float> a(device, 512), c(device, 512 * 512);
+    device->run(ops::Fill{1, 512, {a.data(), 0}, 1.f});
+    device->synchronize();
+    control().used_by_others = control().memory - 1;
+    std::string message;
+    try {
+      device->run(ops::Gemm{1, 512, 512, 1, false, false, {a.data(), 0}, {a.data(), 0}, {c.data(), 0}});
+      device->synchronize();
+    } catch (const Error& error) {
+      message = error.what();
+    }
+    control() = {};
+    return message;
+  };
+  EXPECT_PRED_FORMAT2(testing::IsSubstring, "or set AGON_CUDA_ALGO=tiles", error_of_gemm());
+  setenv("AGON_CUDA_ALGO", "tiles", 1);
+  EXPECT_EQ(error_of_gemm(), "");
+  unsetenv("AGON_CUDA_ALGO");
+}
+
+TEST_F(AlgoCheck, LeavesOutACudnnThatHasDroppedVolta) {
+  const auto has_cudnn = [](int compute_capability, int cudnn_version) {
+    control() = {.compute_capability = compute_capability, .cudnn_version = cudnn_version};
+    cuda::Context context(0, "cuda-emulated");
+    return cuda::convolution_algos(context, same(kForward, 2, 8, 8, 3)).back().name.starts_with("cudnn");
+  };
+  EXPECT_TRUE(has_cudnn(70, 91002));
+  EXPECT_FALSE(has_cudnn(70, 91100));
+  EXPECT_TRUE(has_cudnn(75, 91100));
 }
 
 TEST_F(AlgoCheck, OnlyCudnnMayRound) {

@@ -418,11 +418,11 @@ class Generators(Case):
         self.addCleanup(hub.shutdown)
         variables = {"HF_ENDPOINT": f"http://127.0.0.1:{hub.server_port}", "HF_HUB_CACHE": "hub", "HF_HUB_OFFLINE": "0", "no_proxy": "*"}
         with unittest.mock.patch.dict(os.environ, variables):
-            for name in ["copy"] + ["owner/noise"] * bool(shutil.which("curl")):
+            for name in "copy", "owner/noise":
                 np.testing.assert_equal(agon.Generator.from_pretrained(name).sample_arrays(3, seed=1), run.sample_arrays(3, seed=1))
             os.remove("copy/teacher.safetensors")
             shutil.rmtree("hub", ignore_errors=True)
-            for name in ["copy"] + ["owner/noise"] * bool(shutil.which("curl")):
+            for name in "copy", "owner/noise":
                 self.assertIsNone(agon.Generator.from_pretrained(name).sample_arrays(3).soft_labels)
             with self.assertRaisesRegex(agon.DataError, "cannot get the model owner/other"):
                 agon.Generator.from_pretrained("owner/other")

@@ -259,12 +259,13 @@ TEST_F(BenchTest, SweepsShapesBesideTheLibrary) {
     for (const std::string device : {"cpu --precision fp32,bf16", "cuda-emulated --precision fp32,tf32"}) {
       const json rows = rows_of(kBench + layer + " --batch 2 --replicas 1,2 --threads 2 --device " + device);
       ASSERT_EQ(rows.size(), 4 * count);
-      for (const char* column : {"speedup", "roofline%"}) EXPECT_GT(rows[0].value(column, 0.), 0) << rows[0];
+      EXPECT_GT(rows[0].value("roofline%", 0.), 0) << rows[0];
+      EXPECT_EQ(rows[0].value("speedup", 0.) > 0, rows[0].value("waiting%", 0.) <= 20) << rows[0];
     }
   EXPECT_EQ(rows_of(kBench + "adam --count 1,1001 --cold --device cpu").size(), 2u);
 }
 
-TEST_F(BenchTest, WarnsOfSpeedupsOnABusyCore) {
+TEST_F(BenchTest, LeavesOutSpeedupsOnABusyCore) {
   const std::string core = fmt::format("taskset -c {} ", sched_getcpu());
   for (const std::string& load : {std::string("true"), core + "timeout 60 sh -c 'while :; do :; done'"}) {
     const Outcome outcome =
@@ -273,6 +274,7 @@ TEST_F(BenchTest, WarnsOfSpeedupsOnABusyCore) {
                         load, core + kBench));
     const double waiting = json::parse(outcome.out)["benchmarks"][0]["waiting%"];
     EXPECT_EQ(outcome.err.find("warning: threads waited") != std::string::npos, waiting > 20) << outcome.err;
+    EXPECT_EQ(json::parse(outcome.out)["benchmarks"][0].contains("speedup"), waiting <= 20) << outcome.out;
   }
 }
 

@@ -5,6 +5,7 @@
 """
 import contextlib
 import ctypes
+import http.server
 import json
 import os
 import re
@@ -13,6 +14,7 @@ import struct
 import subprocess
 import sys
 import tempfile
+import threading
 import unittest
 import zipfile
 from pathlib import Path
@@ -213,10 +215,18 @@ class Rights(Case):
     def test_downloads(self):
         save_images("images")
         self.agon("train tiny.toml --data images --out run")
-        os.mkdir("bin")
-        Path("bin/curl").write_text("#!/bin/sh\ntouch asked; exit 22\n")
-        os.chmod("bin/curl", 0o755)
-        self.environment.update(PATH=f"{os.getcwd()}/bin:{self.environment['PATH']}", HF_HUB_OFFLINE="0", HF_HUB_CACHE=os.path.abspath("hub"))
+        asked = []
+
+        class Hub(http.server.BaseHTTPRequestHandler):
+            def do_GET(self):
+                asked.append(self.path)
+                self.send_error(404)
+
+        hub = self.enterContext(http.server.HTTPServer(("127.0.0.1", 0), Hub))
+        threading.Thread(target=hub.serve_forever, daemon=True).start()
+        self.addCleanup(hub.shutdown)
+        self.environment.update(HF_ENDPOINT=f"http://127.0.0.1:{hub.server_port}", no_proxy="127.0.0.1", HF_HUB_OFFLINE="0",
+                                HF_HUB_CACHE=os.path.abspath("hub"))
         recorded = Path("run/config.toml").read_text()
         os.mkdir("some")
         Path("some/file").touch()
@@ -230,9 +240,9 @@ class Rights(Case):
                 said = self.agon("train run --out again", 2, 3)
                 if name == "some/one":
                     self.assertIn("add --download some/one", said)
-                self.assertFalse(os.path.exists("asked"))
+                self.assertEqual(asked, [])
         self.agon("plan run --download some/one", 3)
-        self.assertTrue(os.path.exists("asked"))
+        self.assertEqual(asked, ["/some/one/resolve/main/config.json"])
 
 
 class Terminal(Case):

@@ -127,9 +127,8 @@ class Downloads(Case):
     def test_failures_leave_no_model(self):
         self.assertRegex(self.score(code=3, model="lab/unknown"), "404.* pass a folder")
         self.assertIn("pass a folder", self.score(code=3, HF_ENDPOINT="http://127.0.0.1:1"))
-        self.assertIn("install it", self.score(code=3, PATH="/nonexistent"))
         self.assertIn("SHA-256 hash a15887d3", self.score(code=3, model="timm/resnet18.a1_in1k"))  # pinned
-        self.assertEqual(list(Path("cache").iterdir()), [])
+        self.assertEqual(list(Path().glob("cache/*")), [])
         self.hub.damage = lambda weights: weights[:-1] + b"x"
         self.assertIn("SHA-256", self.score(code=3))
         self.hub.damage = bytes
@@ -305,7 +304,7 @@ class Automatic(Case):
     def test_works_without_the_default_models(self):
         data = self.images("color.npz", 32)
         self.assertIn("without a pretrained backbone", self.agon(f"plan {data}", HF_HUB_OFFLINE="1"))
-        self.assertIn("SHA-256", self.agon(f"plan {data}"), "expected the imitation to be told from the pinned model")
+        self.assertIn("SHA-256", self.agon(f"plan {data}", 3), "expected the imitation to be told from the pinned model")
         for quiet in f"{data} --set discriminator.backbone=none", f"{data} --iterations 20", "--data real.npz":
             self.assertNotIn("backbone", self.agon(f"plan {quiet}", HF_HUB_OFFLINE="1"))
         data = self.images("few.npz", 32, count=6)  # The network's batches are then as small.

@@ -23,6 +23,11 @@ expect_architectures("120;75;75" "${cuda_13_0}" "75;120")
 expect_architectures(120 "${cuda_12_0}" 90)
 expect_architectures(70 "${cuda_13_0}" "")
 
+agon_cudnn_package(package 12 "70;80")
+expect("${package}" "'nvidia-cudnn-cu12<9.11'")
+agon_cudnn_package(package 13 75)
+expect("${package}" nvidia-cudnn-cu13)
+
 function(expect_gpus script expected)
   file(WRITE ${root}/bin/nvidia-smi "#!/bin/sh\n${script}\n")
   file(CHMOD ${root}/bin/nvidia-smi PERMISSIONS OWNER_READ OWNER_WRITE OWNER_EXECUTE)

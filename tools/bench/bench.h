@@ -64,7 +64,7 @@ struct RowOptions {
   bool check = true;      ///< Check the outputs.
   std::shared_ptr<Communicator> processes = local_communicator();
   std::map<std::string, std::string> failures;  ///< Error messages by row.
-  std::vector<double> waiting;                  ///< The `waiting%` of each repetition that has a speedup.
+  int withheld_speedups = 0;                    ///< Repetitions whose threads waited too long for a speedup.
 };
 
 /// Holds a device under test and its roofline.

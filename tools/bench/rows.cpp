@@ -152,13 +152,16 @@ double Bench::time(Device& on, const std::function<void()>& run, double share) c
 }
 
 void register_row(RowOptions& options, const std::string& name, const std::function<double(Counters&)>& measure) {
+  constexpr double kMaxWaitingPercent = 20;
   const auto repetition = [&options, name, measure](benchmark::State& state) {
     if (!options.failures.contains(name)) try {
         Counters counters;
         const double seconds = measure(counters);
         while (state.KeepRunning()) state.SetIterationTime(seconds);
+        // Other programs slow the library down far more than agon, so the ratio would flatter agon.
+        if (counters.contains("waiting%") && counters.at("waiting%") > kMaxWaitingPercent)
+          options.withheld_speedups += static_cast<int>(counters.erase("speedup"));
         state.counters = counters;
-        if (counters.contains("speedup")) options.waiting.push_back(counters["waiting%"]);
         return;
       } catch (const Error& error) {
         fmt::print(stderr, "FAILED {}: {}\n", name, error.what());
@@ -200,11 +203,11 @@ void run_rows(const RowOptions& options, bool as_table) {
   }
   if (benchmark::RunSpecifiedBenchmarks(as_table || silent ? &table : nullptr) == 0)
     fail(ErrorCode::kUsage, "no benchmark matches --benchmark_filter; --benchmark_list_tests lists their names");
-  // Warn if the threads waited for a core for more than 20% of the time, in the median.
-  if (!silent && !options.waiting.empty() && quantile(options.waiting) > 20)
+  if (!silent && options.withheld_speedups > 0)
     fmt::print(stderr,
-               "warning: threads waited for a core, which can inflate the speedups many times over; stop other "
-               "programs, or lower --threads\n");
+               "warning: threads waited for a core, so the times are too long, and the speedup is left out in {} of "
+               "the repetitions; stop other programs, or lower --threads\n",
+               options.withheld_speedups);
   if (!options.failures.empty())
     fail(ErrorCode::kRun, "{} of the rows failed; please report a wrong output as a bug", options.failures.size());
 }

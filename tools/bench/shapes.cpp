@@ -69,7 +69,8 @@ std::vector<NamedLayer> preset_layers() {
   for (const Paper& paper : kPapers) add(paper.name, paper.preset, {});
   try {
     for (const std::string data : {"mnist", "cifar10", "celeba"}) add("auto-" + data, "auto", {"data.path=" + data});
-  } catch (const Error& error) {  // a build may omit `auto`
+  } catch (const Error& error) {
+    if (error.code() != ErrorCode::kUsage) throw;  // A build may omit `auto`.
     log_warning("leaving out layers of `auto`: {}", error.what());
   }
   return layers;

@@ -44,7 +44,7 @@ def measure():
 def gemm_rates(result):
     """Returns the GFLOP/s of each large GEMM: those of agon and oneDNN at the start, and agon's after each network."""
     rows = [row for row in result["gemm"]["benchmarks"] if row["run_type"] == "iteration"]
-    return [*(row["GFLOP/s"] for row in rows), *(row["GFLOP/s"] / row["speedup"] for row in rows),
+    return [*(row["GFLOP/s"] for row in rows), *(row["GFLOP/s"] / row["speedup"] for row in rows if "speedup" in row),
             *(iteration["roofline"]["flops_per_second"] / 1e9 for iteration in result["iterations"].values())]
 
 

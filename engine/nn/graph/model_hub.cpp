@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <filesystem>
 
+#include "engine/nn/graph/download_error.h"
 #include "engine/parts.h"
 
 namespace agon {
@@ -41,8 +42,12 @@ ModelFiles download_model(const std::string& name) { return model_hub().find_mod
 std::string model_problem(const std::string& name) try {
   find_model(name);
   return "";
+} catch (const DownloadError& error) {
+  if (error.is_offline()) return error.what();
+  throw DownloadError(fmt::format("{}. To continue without this model, set HF_HUB_OFFLINE=1", error.what()),
+                      /*is_offline=*/false);
 } catch (const Error& error) {
-  if (registered_hub && error.code() != ErrorCode::kData) throw;
+  if (registered_hub) throw;
   return error.what();
 }
 

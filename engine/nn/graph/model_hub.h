@@ -26,17 +26,17 @@ bool is_model_name(const std::string& name);
 
 /// Returns the files of a pretrained model. `name` is a folder, or a Hub name such as "facebook/dinov2-small", which is
 /// looked up in the cache that is shared with huggingface_hub. Because `name` may come from an untrusted file, only
-/// pinned models are downloaded (with curl): those whose revision and SHA-256 hashes are built into agon.
+/// pinned models are downloaded: those whose revision and SHA-256 hashes are built into agon.
 ///
-/// Reads HF_HOME, HF_HUB_CACHE, HF_ENDPOINT, HF_HUB_OFFLINE, HF_TOKEN, HF_HUB_DOWNLOAD_TIMEOUT and
-/// HF_HUB_DISABLE_PROGRESS_BARS. Throws Error(kData) if the files are missing, the download fails or a hash is wrong.
+/// Reads the environment variables and the token of huggingface_hub. Throws DownloadError if the files cannot be
+/// downloaded, and Error(kData) if the name is invalid or a cached file has a wrong hash.
 /// Throws Error(kUsage) if the model needs download_model(), or if agon was built without pretrained models.
 ModelFiles find_model(const std::string& name);
 
 /// Works like find_model(), but downloads any model. Use it for a `name` that the user has given.
 ModelFiles download_model(const std::string& name);
 
-/// Returns why find_model() fails for `name`, or "" if it succeeds.
+/// Returns "" if find_model() finds `name`, or why it cannot offline or in this build. Throws its other errors.
 std::string model_problem(const std::string& name);
 
 /// Returns the names of the models that are pinned; none in a build without a hub.

@@ -253,16 +253,28 @@ void convolve_grouped(Context& context, cudnnHandle_t cudnn, const CudnnPlan& pl
   if (writes_w) transpose(context, R, 1, op.out_channels, taps, transposed, op.w);
 }
 
-/// Creates a cuDNN handle for `stream`. Logs a warning and returns null if cuDNN was built for another major version of
-/// CUDA, or fails to initialize.
-cudnnHandle_t create_handle(cudaStream_t stream) {
+/// Creates a cuDNN handle for the stream of `context`. Logs a warning and returns null if cuDNN was built for another
+/// major version of CUDA, no longer supports the GPU, or fails to initialize.
+cudnnHandle_t create_handle(const Context& context) {
+  constexpr int kTuring = 75;
+  constexpr size_t kFirstWithoutVolta = 91100;  // cuDNN 9.11
+  const bool is_before_turing = context.compute_capability() < kTuring;
+  const std::string package =
+      is_before_turing ? "'nvidia-cudnn-cu12<9.11'" : fmt::format("nvidia-cudnn-cu{}", CUDART_VERSION / 1000);
+  if (is_before_turing && cudnnGetVersion() >= kFirstWithoutVolta) {
+    log_warning(
+        "computing convolutions without cuDNN: found {}, but 9.10 is the last version for GPUs before Turing, such as "
+        "the V100; install it (pip install {}) and rebuild",
+        Cudnn::version(), package);
+    return nullptr;
+  }
   cudnnHandle_t handle = nullptr;
   // The builds for CUDA 12 and 13 have the same file names, but each loads its own version of cuBLAS.
   if (const size_t cuda = cudnnGetCudartVersion() / 1000; cuda != CUDART_VERSION / 1000) {
     log_warning(
         "computing convolutions without cuDNN: found {0} for CUDA {1}, expected one for CUDA {2}; install it (pip "
-        "install nvidia-cudnn-cu{2}) and rebuild",
-        Cudnn::version(), cuda, CUDART_VERSION / 1000);
+        "install {3}) and rebuild",
+        Cudnn::version(), cuda, CUDART_VERSION / 1000, package);
     return nullptr;
   }
   if (const cudnnStatus_t status = cudnnCreate(&handle); status != CUDNN_STATUS_SUCCESS) {
@@ -270,7 +282,7 @@ cudnnHandle_t create_handle(cudaStream_t stream) {
                 cudnnGetErrorString(status));
     return nullptr;
   }
-  check(cudnnSetStream(handle, stream), "initializing cuDNN");
+  check(cudnnSetStream(handle, context.stream()), "initializing cuDNN");
   return handle;
 }
 
@@ -302,7 +314,7 @@ std::function<void()> Cudnn::prepare(Context& context, const ops::Convolution& o
   // The handle and the plan of each shape are created on first use, but never during a graph capture.
   if (!state_ && !context.capturing) {
     state_ = std::make_shared<State>();
-    state_->handle = create_handle(context.stream());
+    state_->handle = create_handle(context);
     size_t available = 0, total = 0;
     check(cudaMemGetInfo(&available, &total), "initializing cuDNN");
     state_->max_workspace = workspace::cudnn_bytes(total);

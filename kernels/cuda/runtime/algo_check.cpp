@@ -9,7 +9,6 @@
 #include <random>
 
 #include "kernels/error.h"
-#include "kernels/runtime/log.h"
 
 namespace agon::cuda {
 namespace {
@@ -187,23 +186,36 @@ double tolerance(const std::string& algo, Precision precision, int64_t terms) {
   return (precision == Precision::kFp32 ? 0.01 : 0.25) * deviation;
 }
 
+/// Allocates the `bytes` of the test operands. They bypass the allocator, which would keep a block of every size.
+std::shared_ptr<float> allocate_operands(size_t bytes, Context& context) {
+  void* memory = nullptr;
+  const auto allocate = [&] {
+    if (cudaMalloc(&memory, bytes) == cudaSuccess) return true;
+    (void)cudaGetLastError();  // clears the error
+    return false;
+  };
+  if (!allocate()) {
+    context.memory().trim();
+    if (!allocate())
+      fail(ErrorCode::kRun,
+           "self-check failed: out of memory for the {} MiB on which the autotuner checks its algorithms; use fewer "
+           "workers or a smaller batch, or set AGON_CUDA_ALGO=tiles to compute with agon's own kernels only",
+           (bytes >> 20) + 1);
+  }
+  return {static_cast<float*>(memory), cudaFree};
+}
+
 }  // namespace
 
 template <class Op>
-std::set<std::string> find_wrong_algos(Op op, std::vector<Algo> (*algos_of)(Context&, const Op&), Context& context) {
+RejectedAlgos check_algos(Op op, std::vector<Algo> (*algos_of)(Context&, const Op&), Context& context) {
   const Extent extent = rebind(op, {}, {}, {});
   if (op.replicas * extent.c == 0) return {};
   // Allocate the two inputs and the output in one block, and fill the inputs with small integers.
   const auto floats_of = [&](int64_t input) { return (input / kShift + op.replicas) * kShift; };
   const int64_t a_floats = floats_of(extent.a), b_floats = floats_of(extent.b), stride = (extent.c + 3) / 4 * 4,
                 c_floats = (op.replicas - 1) * stride + extent.c;
-  void* memory = nullptr;  // not from the allocator, which would keep a block of every size
-  if (cudaMalloc(&memory, (a_floats + b_floats + c_floats) * sizeof(float)) != cudaSuccess) {
-    (void)cudaGetLastError();
-    log_warning("the autotuner lacks the memory to compare the results for an output of {} elements", c_floats);
-    return {};
-  }
-  const std::shared_ptr<float> operands(static_cast<float*>(memory), cudaFree);
+  const std::shared_ptr<float> operands = allocate_operands((a_floats + b_floats + c_floats) * sizeof(float), context);
   float* const c = operands.get() + a_floats + b_floats;
   rebind(op, {operands.get(), kShift}, {operands.get() + a_floats, kShift}, {c, stride});
   const Operand a(65521, std::max<int64_t>(1, extent.terms)), b(65519, std::max<int64_t>(1, extent.terms));
@@ -213,17 +225,18 @@ std::set<std::string> find_wrong_algos(Op op, std::vector<Algo> (*algos_of)(Cont
   // Run each algorithm on an output that is filled with NaN, and download its result.
   const Windows windows(c_floats);
   std::map<std::string, std::vector<float>> results;
+  RejectedAlgos rejected;
   for (const Algo& algo : algos_of(context, op)) try {
       check(cudaMemsetAsync(c, 0xff, c_floats * sizeof(float), context.stream()), "autotuning");  // NaN
       algo.run();
       results[algo.name] = windows.read(c, context.stream());
-    } catch (const Error&) {  // The autotuner reports the failure when it times this algorithm.
-      check(cudaStreamSynchronize(context.stream()), "autotuning");
+    } catch (const Error& error) {
+      check(cudaStreamSynchronize(context.stream()), "autotuning");  // throws again if the GPU was lost
+      rejected.unchecked[algo.name] = error.what();
     }
-  if (results.empty()) return {};
+  if (results.empty()) return rejected;
 
   // Compare the results with exact integer sums at a few positions.
-  std::set<std::string> wrong;
   for (const size_t i : positions_to_judge(results, [&](size_t at) { return windows.index(at) % stride < extent.c; })) {
     const int64_t replica = windows.index(i) / stride;
     int64_t sum = 0;
@@ -231,11 +244,11 @@ std::set<std::string> find_wrong_algos(Op op, std::vector<Algo> (*algos_of)(Cont
                   [&](int64_t in_a, int64_t in_b) { sum += a.at(replica, in_a) * b.at(replica, in_b); });
     for (const auto& [name, found] : results)
       if (!(std::abs(found[i] - static_cast<double>(sum)) <= tolerance(name, op.precision, extent.terms)))
-        wrong.insert(name);
+        rejected.wrong.insert(name);
   }
-  return wrong;
+  return rejected;
 }
-template std::set<std::string> find_wrong_algos(ops::Gemm, decltype(&gemm_algos), Context&);
-template std::set<std::string> find_wrong_algos(ops::Convolution, decltype(&convolution_algos), Context&);
+template RejectedAlgos check_algos(ops::Gemm, decltype(&gemm_algos), Context&);
+template RejectedAlgos check_algos(ops::Convolution, decltype(&convolution_algos), Context&);
 
 }  // namespace agon::cuda

@@ -61,6 +61,12 @@ std::string names_of(const std::vector<Algo>& algos) {
   return names;
 }
 
+std::string reasons_text(const std::map<std::string, std::string>& reasons) {
+  std::string text;
+  for (const auto& [name, reason] : reasons) text += fmt::format("{}{}: {}", text.empty() ? "" : "; ", name, reason);
+  return text;
+}
+
 }  // namespace
 
 void check_algo_variable() {
@@ -105,8 +111,7 @@ void Autotuner::autotune(const std::string& shape, const std::vector<Algo>& algo
     } catch (const Error& error) {
       check(cudaStreamSynchronize(context.stream()), "autotuning");  // throws again if the GPU was lost
       results.push_back(fmt::format("{} FAILED: {}", algo.name, error.what()));
-      if (failed_.insert(algo.name).second)
-        log_warning("the autotuner skips {} for {}, and wherever else it fails: {}", algo.name, shape, error.what());
+      warn_of_failure(algo.name, shape, error.what());
     }
   }
   if (!path_.empty()) {
@@ -117,6 +122,26 @@ void Autotuner::autotune(const std::string& shape, const std::vector<Algo>& algo
     read();  // another process may have written first, and later runs will use its choice
   }
   known_.emplace(shape, best->name);
+}
+
+void Autotuner::reject(const std::string& shape, const RejectedAlgos& rejected) {
+  std::map<std::string, std::string>& reasons = rejected_[shape];
+  for (const std::string& name : rejected.wrong) {
+    reasons[name] = "its result is wrong";
+    log_warning(
+        "warning: the autotuner drops {} for {}, because its result is wrong; please report this with the "
+        "output of `agon info`",
+        name, shape);
+  }
+  for (const auto& [name, error] : rejected.unchecked) {
+    reasons[name] = error;
+    warn_of_failure(name, shape, error);
+  }
+}
+
+void Autotuner::warn_of_failure(const std::string& name, const std::string& shape, const std::string& error) {
+  if (failed_.insert(name).second)
+    log_warning("the autotuner skips {} for {}, and wherever else it fails: {}", name, shape, error);
 }
 
 template <class Op>
@@ -135,22 +160,16 @@ void Autotuner::run(const std::string& shape, const Op& op, std::vector<Algo> (*
          preferred_, shape, names_of(algos));
   if (algos.size() == 1 || !preferred_.empty()) return algos.front().run();
 
-  // Check the results once per shape, and drop the algorithms that are wrong.
-  if (!context.capturing && !wrong_.contains(shape) && is_self_check_enabled()) {
-    wrong_[shape] = find_wrong_algos(op, algos_of, context);
-    for (const std::string& name : wrong_[shape])
-      log_warning(
-          "warning: the autotuner drops {} for {}, because its result is wrong; please report this with the "
-          "output of `agon info`",
-          name, shape);
-  }
-  if (const auto wrong = wrong_.find(shape); wrong != wrong_.end())
-    std::erase_if(algos, [&](const Algo& algo) { return wrong->second.contains(algo.name); });
+  // Check the results once per shape, and keep only the algorithms that have passed.
+  if (!context.capturing && !rejected_.contains(shape) && is_self_check_enabled())
+    reject(shape, check_algos(op, algos_of, context));
+  if (const auto rejected = rejected_.find(shape); rejected != rejected_.end())
+    std::erase_if(algos, [&](const Algo& algo) { return rejected->second.contains(algo.name); });
   if (algos.empty())
     fail(ErrorCode::kRun,
-         "self-check failed: every algorithm for {} gives a wrong result; try another GPU or driver, or the device "
-         "\"cpu\"",
-         shape);
+         "self-check failed: every algorithm for {} fails or gives a wrong result ({}); try another GPU or driver, or "
+         "the device \"cpu\"",
+         shape, reasons_text(rejected_.at(shape)));
 
   // Run the fastest algorithm, after timing them if the shape is new. Without a timing, run the default.
   bool may_autotune = !context.capturing;

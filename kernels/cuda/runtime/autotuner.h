@@ -13,6 +13,7 @@
 namespace agon::cuda {
 
 class Context;
+struct RejectedAlgos;
 
 /// Describes one of several interchangeable implementations of an operation.
 struct Algo {
@@ -32,9 +33,9 @@ class Autotuner {
   explicit Autotuner(const std::string& device);
 
   /// Runs the fastest of algos_of(op), for an ops::Gemm or an ops::Convolution. On the first use of a `shape` outside a
-  /// graph capture, it drops the algorithms whose results are wrong, with a warning, and times the others. The first
-  /// algorithm is the default, and is replaced only by one that is at least 10% faster. Throws Error(kRun) if all
-  /// algorithms are wrong.
+  /// graph capture, it drops the algorithms whose results are wrong or cannot be compared, with a warning, and times
+  /// the others. The first algorithm is the default, and is replaced only by one that is at least 10% faster. Throws
+  /// Error(kRun) if no algorithm is left, or if the GPU lacks the memory for the comparison.
   template <class Op>
   void run(const std::string& shape, const Op& op, std::vector<Algo> (*algos_of)(Context&, const Op&),
            Context& context);
@@ -50,13 +51,18 @@ class Autotuner {
   /// Times `algos`, and records the fastest in memory and in the cache file. Skips an algorithm that throws, with a
   /// warning.
   void autotune(const std::string& shape, const std::vector<Algo>& algos, Context& context);
+  /// Records that `shape` has been checked, and warns about the algorithms that must not be used for it.
+  void reject(const std::string& shape, const RejectedAlgos& rejected);
+  /// Warns that the algorithm `name` has thrown `error`, unless it has failed before.
+  void warn_of_failure(const std::string& name, const std::string& shape, const std::string& error);
   /// Adds the choices in the cache file to `known_`.
   void read();
 
   std::string preferred_, path_;
   std::map<std::string, std::string> known_;
-  std::map<std::string, std::set<std::string>> wrong_;  // for each checked shape, the algorithms with wrong results
-  std::set<std::string> failed_;                        // algorithms whose failure has been logged
+  // For each checked shape, the algorithms that have not passed, with the reasons.
+  std::map<std::string, std::map<std::string, std::string>> rejected_;
+  std::set<std::string> failed_;  // algorithms whose failure has been logged
 };
 
 /// Throws Error(kUsage) if AGON_CUDA_ALGO names no algorithm.

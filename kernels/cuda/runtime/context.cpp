@@ -7,16 +7,26 @@
 namespace agon::cuda {
 namespace {
 
-std::string autotune_key(int index) {
+cudaDeviceProp properties_of(int index) {
   cudaDeviceProp properties{};
   check(cudaGetDeviceProperties(&properties, index), "querying the device properties");
-  return fmt::format("{} {}", properties.name, Cudnn::version());
+  return properties;
+}
+
+std::string autotune_key(int index) { return fmt::format("{} {}", properties_of(index).name, Cudnn::version()); }
+
+int compute_capability_of(int index) {
+  const cudaDeviceProp properties = properties_of(index);
+  return 10 * properties.major + properties.minor;
 }
 
 }  // namespace
 
 Context::Context(int index, const std::string& name)
-    : memory_(name), datasets_(memory_, name), autotuner_(autotune_key(index)) {
+    : compute_capability_(compute_capability_of(index)),
+      memory_(name),
+      datasets_(memory_, name),
+      autotuner_(autotune_key(index)) {
   check(cudaSetDevice(index), "selecting the device");
   // A blocking stream orders a user's kernel on the default stream. Such a kernel fails a capture, and so runs eagerly.
   check(cudaStreamCreateWithFlags(&stream_, cudaStreamDefault), "creating a stream");

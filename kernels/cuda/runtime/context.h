@@ -25,6 +25,8 @@ class Context {
   Context(const Context&) = delete;
   Context& operator=(const Context&) = delete;
 
+  /// Returns the GPU's compute capability, such as 75 for a T4.
+  int compute_capability() const { return compute_capability_; }
   /// Returns the stream on which all work is queued.
   cudaStream_t stream() const { return stream_; }
   /// Returns the cuBLAS handle.
@@ -67,6 +69,7 @@ class Context {
   /// Replaces the workspace if it has fewer than `bytes`, and returns true if it did.
   bool grow(Workspace& workspace, size_t bytes);
 
+  int compute_capability_;
   CachingAllocator memory_;
   Datasets datasets_;
   Autotuner autotuner_;

@@ -24,6 +24,7 @@
 #include <utility>
 
 #include "engine/comm/environment.h"
+#include "engine/comm/launcher.h"
 #include "engine/comm/transport.h"
 #include "kernels/available_cores.h"
 #include "kernels/error.h"
@@ -285,11 +286,15 @@ struct ChildPlan {
 /// Plans one child, mpirun, which starts `command` for each rank. Warns if the run cannot be fault tolerant.
 ChildPlan plan_mpirun(const std::vector<std::string>& command, int ranks, const Environment& rendezvous) {
   std::string missing;
-  if (!open_plugin("mpi", kCommunicatorPluginEntry, missing))
+  const auto* mpi = static_cast<const CommunicatorPlugin*>(open_plugin("mpi", kCommunicatorPluginEntry, missing));
+  if (!mpi)
     fail(ErrorCode::kUsage,
          "{}; install MPI and rebuild agon (cmake --preset default && cmake --build --preset default), or launch "
          "with --over grpc",
          missing);
+  if (!mpi->libraries().starts_with("Open MPI"))
+    fail(ErrorCode::kUsage, "--over mpi needs Open MPI, but agon was built with {}; launch with --over grpc",
+         mpi->libraries());
   std::vector<std::string> line = {"mpirun", "--oversubscribe", "--bind-to", "none", "-n", std::to_string(ranks)};
   Environment variables = mpirun_environment(ranks);
   for (auto& [name, value] : variables)  // the user's values take precedence
@@ -324,7 +329,8 @@ const char* why_no_exit_code(bool by_mpirun) {
   if (stops.count() > 1)
     return "they were terminated by a second stop signal; use --resume to continue from the last checkpoint";
   if (stops.count() > 0) return "they were stopped before training started";
-  return by_mpirun ? "they were killed, or mpirun terminated them" : "they were killed";
+  return by_mpirun ? "they were killed, or mpirun terminated them; if that mpirun is not Open MPI's, use --over grpc"
+                   : "they were killed";
 }
 
 /// Starts the children of `plan`, and returns the result of wait_for_children().
@@ -353,6 +359,7 @@ void launch(const LaunchArguments& arguments) {
   if (!by_mpirun && arguments.over != "grpc")
     fail(ErrorCode::kUsage, "--over is \"{}\", expected mpi or grpc", arguments.over);
   const std::vector<std::string> command = rank_command(arguments.words, is_bench);
+  unset_launcher_variables();  // This is now the innermost launcher.
   const Environment rendezvous = rendezvous_environment();
   const ChildPlan plan = by_mpirun ? plan_mpirun(command, arguments.ranks, rendezvous)
                                    : plan_own_ranks(command, arguments.ranks, rendezvous);

@@ -48,6 +48,17 @@ function(agon_cuda_architectures result wanted known)
   set(${result} "${chosen}" PARENT_SCOPE)
 endfunction()
 
+# Sets `result` to pip's argument for a cuDNN that supports all `architectures`, which are in ascending order. 9.10 is the
+# last version for GPUs before Turing.
+function(agon_cudnn_package result cuda_major architectures)
+  list(GET architectures 0 oldest)
+  if(oldest LESS 75)
+    set(${result} "'nvidia-cudnn-cu${cuda_major}<9.11'" PARENT_SCOPE)
+  else()
+    set(${result} nvidia-cudnn-cu${cuda_major} PARENT_SCOPE)
+  endif()
+endfunction()
+
 # Looks for a host compiler with which `nvcc` compiles C++20 for `architecture`: the one that the user has named, or else
 # nvcc's default, and then each g++-N on the PATH, the newest first. Sets host_compiler, which is empty for the default.
 # If none works, host_compiler_error has the first error of the last one that nvcc did not refuse by its version.

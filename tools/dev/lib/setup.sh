@@ -39,8 +39,8 @@ packages_of() {
       libfmt-dev libspdlog-dev zlib1g-dev libjpeg-dev libpng-dev libarchive-dev libxxhash-dev libsodium-dev \
       libutf8proc-dev libstb-dev libtiff-dev libwebp-dev libgdcm-dev libnifti2-dev libniftiio-dev libhdf5-dev \
       libbenchmark-dev libopenmpi-dev openmpi-bin libgrpc++-dev libprotobuf-dev protobuf-compiler libssl-dev openssl \
-      prometheus-cpp-dev curl ca-certificates ;;
-    test) echo libgtest-dev python3 ;;
+      prometheus-cpp-dev libcurl4-openssl-dev ca-certificates ;;
+    test) echo libgtest-dev python3 curl ;;
     docs) echo mkdocs mkdocs-material doxygen ;;
     bundle) echo patchelf pigz python3 ;;
     lint) echo git clang-format shellcheck ;;
@@ -65,6 +65,7 @@ packages_of() {
     torch) echo python3-torch libopenblas0-pthread ;;
     torchvision) echo python3-torchvision ;;
     slurm) echo slurmctld slurmd slurm-client munge ;;
+    mpich) echo mpich ;;  # for mpiexec.mpich. Open MPI has the higher priority, so it stays the default.
     *) echo "setup: unknown package group '$1'; see packages_of in ${BASH_SOURCE[0]}" >&2; return 2 ;;
   esac
 }
