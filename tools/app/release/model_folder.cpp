@@ -124,10 +124,12 @@ void write_model_folder(const std::string& folder, Generator& generator, const C
 void save_model(const std::string& source, const std::string& folder, const ModelFolderOptions& options,
                 const Frontend& frontend) {
   check_writable(folder + "/");
-  if (!frontend.force) check_formats(folder);
-  for (const char* file : {"config.toml", "generator.safetensors", "SHA256SUMS"})
-    if (Folder(folder).has(file))
-      fail(ErrorCode::kUsage, "{} holds a run or a release; choose another folder for the model", folder);
+  const OutputCheck check(folder, [&] {
+    if (!frontend.force) check_formats(folder);
+    for (const char* file : {"config.toml", "generator.safetensors", "SHA256SUMS"})
+      if (Folder(folder).has(file))
+        fail(ErrorCode::kUsage, "{} holds a run or a release; choose another folder for the model", folder);
+  });
   Generator generator = open_for_sharing(open_device("cpu"), source, frontend);
   const Clearance clearance =
       decide_clearance({source, ModelHashes::of(generator), options.flags, SharingRequest::Occasion::kExport,
