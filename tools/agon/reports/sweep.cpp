@@ -19,6 +19,7 @@
 
 #include "algorithms/checkpoint/code_history.h"
 #include "algorithms/core/plugins.h"
+#include "algorithms/plan/coverage.h"
 #include "algorithms/plan/plan.h"
 #include "algorithms/presets/presets.h"
 #include "algorithms/presets/upgrade_config.h"
@@ -112,10 +113,12 @@ void with_run_context(const Sweep& sweep, const SweepRun& run, Work&& work) {
 
 /// Validates the settings of a run against its data. With `plan` (--plan), missing data are not an error: the settings
 /// are then checked against known_shape(), if the dataset is a standard one.
-void check_run(const Settings& settings, SharedData& data, bool plan) {
+void check_run(const Settings& settings, SharedData& data, bool plan, bool is_new) {
   try {
     const DataSource& source = data.with_any_seed(settings);
-    check_settings(auto_config(settings, shape_of(source)), source);  // Sites determine world.workers.
+    const Settings complete = auto_config(settings, shape_of(source));
+    check_settings(complete, source);  // Sites determine world.workers.
+    if (is_new) check_uses_all_data(settings, complete, shape_of(source));
   } catch (const Error& error) {
     if (!plan || error.code() != ErrorCode::kData) throw;
     if (const auto shape = known_shape(settings)) check_settings(settings, *shape);
@@ -367,7 +370,10 @@ void sweep(SweepArguments arguments) {
   SharedData data;
   for (const SweptRun& swept : runs)
     if (swept.is_pending())
-      with_run_context(sweep, swept.run, [&] { check_run(swept.settings, data, arguments.plan); });
+      with_run_context(sweep, swept.run, [&] {
+        const bool is_new = folder_state(swept.folder) == FolderState::kEmpty;
+        check_run(swept.settings, data, arguments.plan, is_new);
+      });
   if (arguments.plan) return print_plan(runs, arguments.json);
   install_stop_handlers(kResumeHint, [] { return true; });  // Finished runs remain valid.
   if (!train_all(sweep, runs, data, arguments.quiet)) {

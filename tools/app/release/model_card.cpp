@@ -45,18 +45,19 @@ std::string data_rows(const SamplingSpec& spec) {
     if (!text.empty()) rows += fmt::format("| {} | {} |\n", title, markdown_text(text));
   };
   if (const std::optional<Provenance> provenance = Provenance::parse(spec.provenance, "the generator")) {
-    int64_t images = 0;
-    for (const Provenance::Part& part : provenance->data) images += part.images;
-    if (images > 0)
+    TrainedPart all{.sites = provenance->sites};
+    for (const Provenance::Part& part : provenance->data) all.images += part.images;
+    const auto [images, sites] = spec.trained_part.value_or(all);
+    if (all.images > 0)
       add("Size", format_count(images) + " samples" +
-                      (provenance->sites > 0 ? fmt::format(", at {} sites", provenance->sites) : ""));
+                      (sites > 0 ? fmt::format(", at {} site{}", sites, sites == 1 ? "" : "s") : ""));
     if (provenance->pretrained)
       add("Initial weights", "from another model, with its own training data, whose warnings apply too");
   }
   add(spec.pixels.depth > 0 ? "Height x width x depth" : "Height x width x channels",
       fmt::format("{} x {} x {}", spec.sample.height, spec.sample.width, spec.sample.channels));
   if (source_window(spec)) add("Values", trimmed(window_text(*spec.pixels.window) + " " + spec.pixels.units));
-  add("Classes", format_list(names_of_classes(spec)));
+  add("Classes", format_list(names_of_learned_classes(spec)));
   add("Attributes", format_list(spec.annotations.attribute_names()));
   if (const size_t classes = spec.annotations.mask_values.size(); classes > 0)
     add("Masks", fmt::format("{} classes, with the background", classes));

@@ -183,9 +183,7 @@ Scores compare_with_statistics(const EvalArguments& arguments, const EvaluationO
   FeatureExtractor::Output output;
   if (holds_generator(arguments.source)) {
     Generator generator = open_generator(device, arguments.source, frontend, arguments.mean);
-    std::vector<int32_t> labels(options.samples);
-    for (int64_t i = 0; i < options.samples; ++i)
-      labels[i] = static_cast<int32_t>(i % std::max<int64_t>(1, generator.spec().classes));
+    const std::vector<int32_t> labels = generator.spec().cycled_labels(options.samples);
     output = checked_extractor(generator.spec().sample)
                  .extract(generator.images(labels, arguments.seed, RandomStream::kEvaluation, 0), options.samples);
   } else {

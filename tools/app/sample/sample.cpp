@@ -117,7 +117,7 @@ std::vector<int32_t> labels_like_dataset(const Dataset& data, const std::string&
 }
 
 /// Returns `count` labels for one value of --labels: "" follows the class frequencies of the training data, "cycle"
-/// takes all classes in turn, a class name or index repeats that class, and a dataset's name follows its class
+/// takes the learned classes in turn, a class name or index repeats that class, and a dataset's name follows its class
 /// distribution. Returns zeros for an unconditional generator. Throws Error(kUsage) for an invalid `choice`.
 std::vector<int32_t> labels_of(const std::string& choice, int64_t count, uint64_t seed, const SamplingSpec& spec) {
   std::vector<int32_t> labels(count, 0);
@@ -131,10 +131,7 @@ std::vector<int32_t> labels_of(const std::string& choice, int64_t count, uint64_
   if (choice.empty()) return spec.typical_labels(count);
   // A class name takes precedence over the word "cycle", an index and a dataset.
   if (const std::optional<int32_t> named = index_of_name(choice, names)) return std::vector<int32_t>(count, *named);
-  if (choice == "cycle") {
-    for (size_t i = 0; i < labels.size(); ++i) labels[i] = static_cast<int32_t>(i % static_cast<size_t>(spec.classes));
-    return labels;
-  }
+  if (choice == "cycle") return spec.cycled_labels(count);
   // An index is accepted only if no class is named by a number, which would make it ambiguous.
   const bool takes_index = std::ranges::none_of(names, is_numeric_class);
   if (const std::optional<int32_t> index = parse_class_index(choice); takes_index && index) {
@@ -145,6 +142,17 @@ std::vector<int32_t> labels_of(const std::string& choice, int64_t count, uint64_
   fail(ErrorCode::kUsage,
        "--labels is {}, expected cycle, a dataset with the same classes, or one of the classes {:.1000}{}", choice,
        format_list(names, "or"), takes_index ? fmt::format(" (indices 0 to {})", spec.classes - 1) : "");
+}
+
+/// Throws Error(kUsage) if one of `labels` is a class that the generator has not learned.
+void check_learned(const std::vector<int32_t>& labels, const SamplingSpec& spec) {
+  if (spec.classes == 0) return;
+  for (const int32_t label : labels)
+    if (!spec.has_learned(label))
+      fail(ErrorCode::kUsage,
+           "the generator cannot draw \"{}\", because no training image of that class has reached it; train with such "
+           "images, or choose {:.1000}",
+           names_of_classes(spec)[label], format_list(names_of_learned_classes(spec), "or"));
 }
 
 /// Parses one `item` of --attributes, NAME=VALUE or NAME, and returns the index in `names` and the value. A name alone
@@ -257,6 +265,8 @@ std::vector<int32_t> prepare_inputs(Generator& generator, const SamplingSpec& sp
   const int64_t count = has_latents_file ? std::ssize(inputs.latents.vectors) / spec.latent : *arguments.count;
   if (inputs.labels.empty() || asks_for_classes(arguments))
     inputs.labels = choose_labels(arguments.labels, count, arguments.seed, spec);
+  else
+    check_learned(inputs.labels, spec);
   // Without a truncation layer, truncation scales the latent vectors, which is done below if they are set here.
   const bool scales_given_latents = user_sets_latents && !generator.has_truncation_layer();
   if (!scales_given_latents) generator.set_truncation(static_cast<float>(arguments.truncation));
@@ -501,7 +511,7 @@ void explain_class_index(const std::string& choice, int32_t label, const Samplin
 
 /// Returns true if the value `choice` of --labels takes all classes in turn.
 bool cycles_through_classes(const std::string& choice, const SamplingSpec& spec) {
-  if (choice.empty()) return spec.class_frequencies.empty();
+  if (choice.empty()) return spec.typical_labels(spec.classes) == spec.cycled_labels(spec.classes);
   return choice == "cycle" && !index_of_name(choice, names_of_classes(spec));
 }
 
@@ -516,7 +526,7 @@ void arrange_samples(SampleOutput& output, const SampleArguments& arguments, con
   } else if (cycles_through_classes(arguments.labels.front(), spec) && spec.classes > 1 && !has_latents_file) {
     // Each column shows one class, and the classes repeat until the grid is nearly square.
     constexpr int64_t kMaxClassColumns = 50;
-    const int64_t cycle = std::min<int64_t>(spec.classes, kMaxClassColumns);
+    const int64_t cycle = std::min(std::ssize(spec.learned_labels()), kMaxClassColumns);
     output.grid.columns = cycle * std::max<int64_t>(1, std::llround(std::sqrt(count) / cycle));
   }
 }
@@ -530,6 +540,7 @@ std::vector<int32_t> choose_labels(const std::vector<std::string>& choices, int6
   std::vector<int32_t> labels;
   for (const std::string& choice : choices)
     std::ranges::copy(labels_of(choice, count / std::ssize(choices), seed, spec), std::back_inserter(labels));
+  check_learned(labels, spec);
   return labels;
 }
 
@@ -652,7 +663,8 @@ void sample_into(const std::string& out, const SampleArguments& arguments, const
   Generator generator = open_for_sampling(open_device(arguments.device), arguments, frontend);
   SamplingSpec spec = as_written(generator.spec(), arguments);
   const bool is_grid = out.ends_with(".png") || out.ends_with(".webp");
-  if (is_grid && !spec.has_foreground_classes()) spec.class_frequencies.clear();  // A grid shows every class.
+  if (is_grid && !spec.has_foreground_classes())  // A grid shows every learned class.
+    for (double& frequency : spec.class_frequencies) frequency = frequency > 0 ? 1 : 0;
   const std::vector<int32_t> labels =
       prepare_inputs(generator, spec, arguments, /*keeps_latents=*/out.ends_with(".npz"), frontend);
   const int64_t count = std::ssize(labels);
@@ -674,6 +686,14 @@ std::vector<std::string> names_of_classes(const SamplingSpec& spec) {
   std::vector<std::string> names = spec.class_names;
   while (std::ssize(names) < spec.classes) names.push_back(std::to_string(names.size()));
   names.resize(spec.classes);
+  return names;
+}
+
+std::vector<std::string> names_of_learned_classes(const SamplingSpec& spec) {
+  const std::vector<std::string> all = names_of_classes(spec);
+  std::vector<std::string> names;
+  for (int64_t label = 0; label < spec.classes; ++label)
+    if (spec.has_learned(label)) names.push_back(all[label]);
   return names;
 }
 
