@@ -1,6 +1,5 @@
 #include "engine/pretrained/hub_environment.h"
 
-#include <pwd.h>
 #include <unistd.h>
 
 #include <algorithm>
@@ -12,6 +11,7 @@
 #include "engine/text.h"
 #include "kernels/error.h"
 #include "kernels/runtime/cache_folder.h"
+#include "kernels/runtime/home_folder.h"
 
 namespace agon {
 namespace {
@@ -26,16 +26,6 @@ const char* name_in_use(const char* name, const char* fallback) { return env_var
 bool env_flag(const char* name) {
   const std::string value = ascii_lower(env_var(name));
   return value == "1" || value == "on" || value == "yes" || value == "true";
-}
-
-/// Expands a leading ~ or ~USER, like Python's os.path.expanduser().
-std::string with_home_expanded(const std::string& path) {
-  if (!path.starts_with('~')) return path;
-  const size_t end = std::min(path.find('/'), path.size());
-  const std::string user = path.substr(1, end - 1);
-  if (user.empty() && !env_var("HOME").empty()) return env_var("HOME") + path.substr(end);
-  const passwd* entry = user.empty() ? getpwuid(getuid()) : getpwnam(user.c_str());
-  return entry ? entry->pw_dir + path.substr(end) : path;
 }
 
 /// Expands $NAME and ${NAME} if NAME is set, like Python's os.path.expandvars().
@@ -57,7 +47,7 @@ std::string with_variables_expanded(std::string path) {
 }
 
 std::string env_path(const char* name, const std::string& otherwise) {
-  return with_variables_expanded(with_home_expanded(env_or(name, otherwise)));
+  return with_variables_expanded(expand_home(env_or(name, otherwise)));
 }
 
 std::string hub_home() { return env_path("HF_HOME", env_or("XDG_CACHE_HOME", "~/.cache") + "/huggingface"); }
