@@ -173,8 +173,7 @@ class CheckpointReader {
     StateRegistry& state = target.world.state();
     for (const StateRegistry::Rows& rows : state.rows())
       if (!file.contains(rows.name)) throw incompatible("no " + rows.name);
-    const nlohmann::json values = state.values();
-    for (const auto& [name, value] : values.items())
+    for (const std::string& name : state.required_values())
       if (!description["algorithm"].contains(name)) throw incompatible("no " + name);
 
     const bool single_process = !target.world.is_distributed() && description.value("parts", nlohmann::json()).empty();

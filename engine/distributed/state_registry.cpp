@@ -107,11 +107,12 @@ void StateRegistry::add(const std::string& name, std::function<nlohmann::json()>
 
 void StateRegistry::add_optional(const std::string& name, std::function<nlohmann::json()> save,
                                  std::function<void(const UntrustedJson*)> restore) {
-  add_value(name, {std::move(save), [name, restore = std::move(restore)](const UntrustedJson& values) {
-                     if (!values.contains(name) || values.at(name).unchecked().is_null()) return restore(nullptr);
-                     const UntrustedJson saved = values.at(name);
-                     restore(&saved);
-                   }});
+  auto restore_entry = [name, restore = std::move(restore)](const UntrustedJson& values) {
+    if (!values.contains(name) || values.at(name).unchecked().is_null()) return restore(nullptr);
+    const UntrustedJson saved = values.at(name);
+    restore(&saved);
+  };
+  add_value(name, {.save = std::move(save), .restore = std::move(restore_entry), .is_optional = true});
 }
 
 void StateRegistry::add_value(const std::string& name, Value value) {
@@ -153,6 +154,13 @@ nlohmann::json StateRegistry::values() const {
   nlohmann::json saved = nlohmann::json::object();
   for (const auto& [name, value] : values_) saved[name] = UntrustedJson::encode_non_finite(value.save());
   return saved;
+}
+
+std::vector<std::string> StateRegistry::required_values() const {
+  std::vector<std::string> names;
+  for (const auto& [name, value] : values_)
+    if (!value.is_optional) names.push_back(name);
+  return names;
 }
 
 void StateRegistry::restore(const UntrustedJson& values) {

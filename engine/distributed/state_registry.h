@@ -127,6 +127,8 @@ class StateRegistry {
   const std::vector<Rows>& rows() const { return rows_; }
   /// Returns the registered host values and server tensors, by name.
   nlohmann::json values() const;
+  /// Returns the names in values() that a checkpoint must have: all but those of add_optional().
+  std::vector<std::string> required_values() const;
   /// Restores the result of values(). Throws InvalidState.
   void restore(const UntrustedJson& values);
 
@@ -138,6 +140,7 @@ class StateRegistry {
   struct Value {
     std::function<nlohmann::json()> save;
     std::function<void(const UntrustedJson& values)> restore;  ///< takes its entry from the result of values()
+    bool is_optional = false;
   };
   struct Sums {
     std::vector<float> values;  ///< a sum for each worker that holds a model, or the server's sum
