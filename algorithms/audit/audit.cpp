@@ -643,10 +643,16 @@ std::vector<int32_t> audit_labels(const GeneratorSpec& spec, const Dataset& trai
   std::vector<double> fractions;
   double total = 0;
   for (const int32_t match : match_classes(spec.class_names, spec.classes, train)) {
-    fractions.push_back(match < 0 ? 0 : static_cast<double>(real_counts[match]));
+    const bool is_drawn = match >= 0 && spec.has_learned(std::ssize(fractions));
+    fractions.push_back(is_drawn ? static_cast<double>(real_counts[match]) : 0);
     total += fractions.back();
   }
-  for (double& fraction : fractions) fraction = total > 0 ? fraction / total : 1 / static_cast<double>(spec.classes);
+  if (total == 0)
+    for (const int32_t label : spec.learned_labels()) {
+      fractions[label] = 1;
+      ++total;
+    }
+  for (double& fraction : fractions) fraction /= total;
 
   // A few labels of each class come first, so that any prefix covers the rare classes. The others follow, shuffled.
   std::vector<int32_t> labels;

@@ -127,9 +127,11 @@ struct Levels {
 };
 
 /// Returns the median change of brightness and contrast in the `cells` that show the same pattern in both images, or no
-/// change if that fits more cells.
+/// change if that fits more cells. A mean of many training images shows each of them faintly, and is no copy, so the
+/// contrast may fall only to kMinGain.
 Levels levels_of(const std::vector<Cell>& cells) {
   constexpr float kMinSquaredCorrelation = 0.9f;
+  constexpr float kMinGain = 1.f / 3;
   std::vector<Cell> alike;
   std::ranges::copy_if(cells, std::back_inserter(alike), [](const Cell& cell) {
     return cell.covariance > kNoise &&
@@ -139,6 +141,7 @@ Levels levels_of(const std::vector<Cell>& cells) {
   std::vector<float> values(alike.size());
   std::ranges::transform(alike, values.begin(), [](const Cell& cell) { return cell.covariance / cell.variance_t; });
   const float gain = value_at_rank(values, values.size() / 2);
+  if (gain < kMinGain) return {};
   std::ranges::transform(alike, values.begin(), [&](const Cell& cell) { return cell.mean_q - gain * cell.mean_t; });
   const Levels changed{gain, value_at_rank(values, values.size() / 2)};
   return changed.inliers(cells) > Levels().inliers(cells) ? changed : Levels();

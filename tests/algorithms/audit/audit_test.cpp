@@ -173,6 +173,7 @@ TEST(Memorization, PassesRealImagesAndBlurryOnes) {
     return sum / 8;
   });
   for (const Dataset* samples : {&held_out(), &fresh(), &blurry}) {
+    SCOPED_TRACE(samples == &blurry ? "blurry" : "real");
     const Memorization found = check(*samples, strokes(0, 600), held_out());
     EXPECT_EQ(found.verdict(), Verdict::kPass);
     EXPECT_LT(found.copies.value, 0.03);
