@@ -16,6 +16,7 @@
 #include "engine/nn/graph/onnx_export.h"
 #include "engine/nn/graph/torch_layout.h"
 #include "engine/text.h"
+#include "kernels/runtime/log.h"
 
 namespace agon {
 namespace {
@@ -167,12 +168,17 @@ Generator Generator::open(std::shared_ptr<Device> device, const std::string& pat
   const std::string teacher_file =
       with_teacher && generator.spec_.has_teacher ? Folder::holding(path) / kTeacherFile : "";
   if (!teacher_file.empty()) {
-    if (std::error_code ignored; !std::filesystem::exists(teacher_file, ignored))
+    const Folder folder = Folder::holding(path);
+    const char* const outputs = generator.spec_.annotations.mask_values.empty() ? "soft labels" : "masks";
+    if (folder.has(kTeacherFile))
+      teacher = std::make_shared<Teacher>(Teacher::open(generator.device_, teacher_file));
+    else if (folder.has("config.toml"))  // A run has lost it. Elsewhere, the owner may have withheld it.
       fail(ErrorCode::kData,
-           "{} is missing, which gives the samples their {}; copy it from the generator's run. To do without it, pass "
-           "--no-teacher to agon sample, or use the model that agon export {} --out FOLDER/ writes",
-           teacher_file, generator.spec_.annotations.mask_values.empty() ? "labels" : "masks", shell_quote(path));
-    teacher = std::make_shared<Teacher>(Teacher::open(generator.device_, teacher_file));
+           "{} is missing, which gives the samples their {}; restore it. To do without it, pass --no-teacher to agon "
+           "sample, or use the model that agon export {} --out FOLDER/ writes",
+           teacher_file, outputs, shell_quote(path));
+    else
+      log_info("{} came without its {}, so samples get no {}", path, kTeacherFile, outputs);
   }
   generator.set_teacher(std::move(teacher));
   if (generator.teacher_ && SafetensorsFile::open(teacher_file).metadata("provenance") != generator.spec_.provenance)

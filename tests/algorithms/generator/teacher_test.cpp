@@ -173,8 +173,7 @@ TEST(Teacher, ItsFileMustFitTheGenerator) {
   Generator trained = with_teacher(/*with_masks=*/true);
   const std::shared_ptr<Teacher> teacher = trained.teacher();
   trained.save(model);
-  EXPECT_THROW(open(), Error);
-  const SampleAnnotations alone = annotate(Generator::open(open_device("cpu", 1), model, /*with_teacher=*/false));
+  const SampleAnnotations alone = annotate(open());
   EXPECT_EQ(alone.labels, (std::vector{0, 1, 2}));
   EXPECT_TRUE(alone.soft_labels.empty() && !alone.masks);
 
