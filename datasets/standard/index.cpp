@@ -659,7 +659,9 @@ FileTree open_root(const Table& table, const ReadOptions& options) {
 }
 
 std::optional<std::string> path_in_tree(std::string cell, const FileTree& tree) {
-  std::ranges::replace(cell, '\\', '/');
+  // A backslash separates folders on Windows, but here it may be part of a name.
+  if (std::error_code ignored; cell.find('\\') != cell.npos && !fs::is_regular_file(tree.prefix + cell, ignored))
+    std::ranges::replace(cell, '\\', '/');
   fs::path path = fs::path(cell).lexically_normal();
   if (path.is_absolute()) path = path.lexically_relative(fs::absolute(tree.prefix + ".").lexically_normal());
   if (cell.find(":/") == 1 || (!path.empty() && *path.begin() == "..")) return std::nullopt;
