@@ -9,7 +9,7 @@
 #include <numeric>
 
 #include "algorithms/core/options.h"
-#include "algorithms/core/turn_floor.h"
+#include "algorithms/federated/turn_floor.h"
 #include "algorithms/multi_discriminator/class_aware.h"
 
 namespace agon {

@@ -12,6 +12,7 @@ namespace {
 struct FeGanOptions : FedAvgOptions {
   double client_fraction =
       keys.number("algorithm.client_fraction", 0.2, {1e-6, 1}, "Fraction C of the workers that train in each round.");
+  TurnFloorOptions floor{keys};
 };
 
 class FeGan final : public Algorithm {

@@ -7,6 +7,7 @@
 #include <numeric>
 
 #include "algorithms/core/options.h"
+#include "algorithms/federated/turn_floor.h"
 #include "algorithms/multi_discriminator/class_aware.h"
 #include "algorithms/multi_discriminator/feedback.h"
 #include "algorithms/multi_discriminator/swaps.h"
@@ -28,6 +29,7 @@ struct MdGanOptions {
                 "Whether each worker holds a replica of the generator and makes its own batch, with an all-reduce of "
                 "the gradients, so that several GPUs share the generator's work; not across sites.");
   SwapOptions swaps{keys};
+  TurnFloorOptions floor{keys};
   FeedbackOptions feedback{keys};
 };
 

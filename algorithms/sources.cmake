@@ -13,6 +13,7 @@ set(AGON_ALGORITHM_SOURCES
     algorithms/f2u.cpp
     algorithms/federated/rounds.cpp
     algorithms/federated/scheduling.cpp
+    algorithms/federated/turn_floor.cpp
     algorithms/fegan.cpp
     algorithms/fl_gan.cpp
     algorithms/gossip.cpp
@@ -44,7 +45,6 @@ set(AGON_CORE_SOURCES
     algorithms/core/run_schedule.cpp
     algorithms/core/shard_setup.cpp
     algorithms/core/teacher_trainer.cpp
-    algorithms/core/turn_floor.cpp
     algorithms/gan/aggregation.cpp
     algorithms/gan/gan.cpp
     algorithms/generator/generator.cpp

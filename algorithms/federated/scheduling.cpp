@@ -41,7 +41,8 @@ std::vector<int64_t> select_clients(ScheduleKind kind, double fraction, int64_t 
 Schedule::Schedule(TrainContext& context)
     : kind_(context.settings().get<ScheduleOptions>().kind),
       fraction_(context.settings().get<ScheduleOptions>().client_fraction),
-      links_(*context.gan().links) {
+      links_(*context.gan().links),
+      floor_(context, selected_count(fraction_, context.gan().workers)) {
   if (kind_ == ScheduleKind::kAll && fraction_ < 1)
     fail(ErrorCode::kUsage,
          "algorithm.client_fraction is {}, but algorithm.schedule is \"all\"; set it to \"round-robin\", "
@@ -50,19 +51,15 @@ Schedule::Schedule(TrainContext& context)
   if (kind_ == ScheduleKind::kBestChannels && !links_.cell())
     fail(ErrorCode::kUsage,
          "algorithm.schedule is \"best-channels\", but all wired links have the same rate; set sim.kind to \"cell\"");
-  const bool has_sites = !context.gan().count_scales.empty();
-  if (has_sites) floor_.emplace(context, selected_count(fraction_, context.gan().workers));
 }
 
 std::vector<int64_t> Schedule::clients(World& world) {
   std::vector<int64_t> list = select_clients(kind_, fraction_, world.iteration(), world.membership().alive(), links_);
-  if (floor_) list = floor_->take_turns(world.iteration(), std::move(list));
+  list = floor_.take_turns(world.iteration(), std::move(list));
   std::ranges::sort(list);
   if (list != world.membership().alive()) world.trace().mark_change_at(world.iteration() + 1);
   return list;
 }
-
-int64_t Schedule::rounds_for(int64_t turns) const { return floor_ ? floor_->rounds_for(turns) : 1; }
 
 std::vector<int64_t> balanced_sample(double fraction, const std::vector<int64_t>& alive,
                                      const std::vector<std::vector<int64_t>>& class_counts,

@@ -1,11 +1,10 @@
 #pragma once
 
-#include <optional>
 #include <string>
 #include <vector>
 
 #include "algorithms/core/context.h"
-#include "algorithms/core/turn_floor.h"
+#include "algorithms/federated/turn_floor.h"
 
 namespace agon {
 
@@ -40,10 +39,10 @@ struct ScheduleOptions {
       "round-robin unless sim.fading is on, and best-channels requires sim.kind = \"cell\".");
   double client_fraction = keys.number("algorithm.client_fraction", 1, {1e-6, 1},
                                        "Fraction of the workers that algorithm.schedule selects in each round.");
+  TurnFloorOptions floor{keys};
 };
 
-/// Selects the workers of each round. Sites get a TurnFloor. The workers of a partitioned dataset get none, so that the
-/// paper's experiment on leaving out the weak channels can be repeated.
+/// Selects the workers of each round, with a TurnFloor.
 class Schedule {
  public:
   /// Reads the keys. Throws Error(kUsage) if they contradict each other or sim.kind.
@@ -53,14 +52,14 @@ class Schedule {
   std::vector<int64_t> clients(World& world);
   /// Returns how many of `alive` workers a round has.
   int64_t size_among(int64_t alive) const { return selected_count(fraction_, alive); }
-  /// Returns the number of rounds after which every site has had `turns` turns.
-  int64_t rounds_for(int64_t turns) const;
+  /// Returns the number of rounds after which every worker has had `turns` turns.
+  int64_t rounds_for(int64_t turns) const { return floor_.rounds_for(turns); }
 
  private:
   const ScheduleKind kind_;
   const double fraction_;
   const LinkSimulator& links_;
-  std::optional<TurnFloor> floor_;
+  TurnFloor floor_;
 };
 
 /// Returns `fraction` of `alive` in ascending order, picked greedily so that all classes are trained on equally

@@ -3,7 +3,7 @@
 #include <algorithm>
 
 #include "algorithms/core/options.h"
-#include "algorithms/core/turn_floor.h"
+#include "algorithms/federated/turn_floor.h"
 #include "engine/nn/graph/batched_model.h"
 
 namespace agon {
@@ -52,13 +52,13 @@ std::vector<int64_t> Swaps::sample_owners(int64_t count) {
 }
 
 int64_t Swaps::min_iterations(int64_t turns) const {
-  const int64_t swaps = floor_ ? floor_->rounds_for(turns) - 1 : 0;
-  if (swaps > 0 && period_ == 0)
+  if (!floor_) return 1;
+  if (period_ == 0)
     fail(ErrorCode::kUsage,
          "algorithm.swap_epochs is 0, so only {} of the {} workers would ever hold a discriminator; pass --set "
          "algorithm.swap_epochs=every-iteration",
          discriminators_, context_.gan().workers);
-  return swaps * period_ + 1;
+  return (floor_->rounds_for(turns) - 1) * period_ + 1;
 }
 
 bool Swaps::due(int64_t iterations_per_step) const {

@@ -58,9 +58,9 @@ void check_covers_workers(const Settings& open, const Settings& complete, const 
          config_of(complete).run.tflop, iterations, kind.name, needed, workers, kBudgetTurns,
          budget_advice(open, complete, data, needed));
   fail(ErrorCode::kUsage,
-       "the run has {} iterations, but {} needs {} before the data of all {} workers reach the result; pass "
+       "{} needs {} iterations before the data of all {} workers reach the result, but the run has {}; pass "
        "--iterations {} or more",
-       iterations, kind.name, needed, workers, needed);
+       kind.name, needed, workers, iterations, needed);
 }
 
 }  // namespace

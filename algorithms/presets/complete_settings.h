@@ -14,7 +14,7 @@ namespace agon {
 
 /// The version of the rules, to be incremented whenever they choose other settings. Sites apply the rules themselves,
 /// so they must have the same version as their server.
-inline constexpr int64_t kRecipeVersion = 5;
+inline constexpr int64_t kRecipeVersion = 6;
 
 /// Returns whether `network`, "generator" or "discriminator", is still to be chosen: its `net` is "auto", and it has no
 /// `layers`.

@@ -464,6 +464,8 @@ TEST(Sites, MatchSingleProcessBitwise) {
     std::vector<std::string> overrides = kind.check_overrides;
     overrides.insert(overrides.end(),
                      {"algorithm.name=" + name, "run.iterations=6", "algorithm.batch_size=8", "run.evaluate_every=6"});
+    if (std::ranges::count(kind.options, "algorithm.round_iterations", &Settings::Option::key) > 0)
+      overrides.emplace_back("algorithm.round_iterations=2");
     const ThreadedSites run(settings_of(kRing, overrides));
     EXPECT_EQ(run.train(), run.as_one_process());
   }

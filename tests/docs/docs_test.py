@@ -49,7 +49,6 @@ UNUSED_OPTIONS = {
     "eval.size": "The audit sets it, and the tests need it to run pretrained models quickly.",
     "--extractor-size": "It sets eval.size, which must match that of saved statistics.",
     "--epochs": "The tests need it to train a feature extractor quickly.",
-    "--force": "It is the only way to replace a file that agon did not write.",
     "--label": "It is the only remedy if agon project has too many classes to search.",
     "--save-stats": "Scripts depend on it to exchange statistics with other implementations of FID.",
 }

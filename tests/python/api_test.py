@@ -395,7 +395,8 @@ class Generators(Case):
         self.assertEqual((run.sample_arrays(2).masks.shape, run.sample_arrays(2, teacher=False).masks), ((2, 8, 8), None))
 
     def test_nothing_leaves_against_an_audit(self):
-        run = train(IMAGES, LABELS)
+        one_image = ["scale 0", "linear 192", {"layer": "reshape", "height": 8, "width": 8, "channels": 3}, "tanh"]
+        run = train(IMAGES, LABELS, generator_layers=one_image)
         copies = np.concatenate([IMAGES, run.sample(120, seed=1)[0]]), np.tile(LABELS, 2)
         audit = {"steps": 10, "samples": 120, "threads": 1, "extractor": "none"}
         self.assertEqual(run.audit(*copies, **audit).verdict, "fail")
@@ -412,7 +413,9 @@ class Generators(Case):
         self.assertIn("have not been audited", pathlib.Path("model/README.md").read_text())
         verdict = run.audit(steps=10, samples=20, threads=1).verdict
         run.save_pretrained("model", description="Noise of three kinds.")
-        agon.Generator.from_pretrained("model").save_pretrained("copy")
+        self.assertFalse(os.path.exists("model/teacher.safetensors"), "the teacher has memorized the labels of the noise")
+        run.save_pretrained("model", description="Noise of three kinds.", allow_leaks=True)
+        agon.Generator.from_pretrained("model").save_pretrained("copy", allow_leaks=True)
         self.assertRegex(pathlib.Path("copy/README.md").read_text(), rf"(?s)Noise of three kinds.*\d samples.*\*\*{verdict}\*\*")
 
         class Hub(http.server.SimpleHTTPRequestHandler):

@@ -251,7 +251,13 @@ class Reading(Case):
             np.save("x.npy", x)
             x = x.transpose(axes).astype("f8")
             low, high = x.min((0, 2, 3), keepdims=True), x.max((0, 2, 3), keepdims=True)
-            np.testing.assert_allclose(self.read("x.npy")["images"], 2 * (x - low) / (high - low) - 1, atol=1e-6)
+            np.testing.assert_allclose(self.read("x.npy --exact-range")["images"], 2 * (x - low) / (high - low) - 1, atol=1e-6)
+            rounded = self.read("x.npy")["images"]
+            for c in range(x.shape[1]):  # The range is rounded outward, by at most a tenth of its width at each end.
+                slope, offset = np.polyfit(rounded[:, c].ravel(), x[:, c].ravel(), 1)
+                np.testing.assert_allclose(slope * rounded[:, c] + offset, x[:, c], atol=1e-3)
+                margins = np.array([x[:, c].min() - (offset - slope), offset + slope - x[:, c].max()]) / np.ptp(x[:, c])
+                self.assertTrue(((margins > 0) & (margins <= 0.1)).all(), margins)
 
 
 class Training(Case):

@@ -124,20 +124,24 @@ class FederationTest(sites.SitesTest):
         self.train(f"--iterations 2 {FAST} algorithm.local_steps=1 --set algorithm.batch_size=4", "xy", settings="")
         self.assertIn('name = "cyclic"', Path("run/config.toml").read_text())
         start = "--set generator.init_from=run discriminator.init_from=run"
-        log = self.train(start, "xyz", "next", "run")["server"].text()
+        log = self.train(start + " --iterations 3", "xyz", "next", "run")["server"].text()
         for network in "generator", "discriminator":
             self.assertRegex(log, network + r": loaded \d+ of \d+ parameters")
             self.assertIn(network + ": classes not in the file, initialized anew: 2", log)
         self.assertNotIn("not loaded", log)
-        resumed = self.train(start + " --resume --iterations 3", "xyz", "next", "run")
+        resumed = self.train(start + " --resume --iterations 4", "xyz", "next", "run")
         self.assertIn("resuming from", resumed["server"].text())
 
-    def test_sites_agree_to_automatic_networks_although_they_lack_the_initial_generator(self):
+    def test_automatic_networks_do_not_follow_the_initial_generator_which_the_sites_lack(self):
         pack("x", 150, 2)
         small = f"--iterations 2 {FAST} algorithm.name=fl-gan algorithm.batch_size=4"  # Its two widths have a layer in common.
         self.agon(f"train --data x.safetensors {small} run.tflop=1 --out narrow").wait()
-        self.train(f"{small} run.tflop=10 generator.init_from=narrow", "x", settings="")
-        self.assertGreater(Path("run/generator.safetensors").stat().st_size, 1.2 * Path("narrow/generator.safetensors").stat().st_size)
+        server = self.serve(f"{small} run.tflop=10 generator.init_from=narrow", 1, "wide", "")
+        self.assertIn("is from another architecture", self.join(TRUST, "x").wait(3))
+        self.assertIn("Name the earlier run's folder", server.wait(3))
+        for out, flags, settings in ("advised", "--set", "narrow"), ("equal", f"{small} run.tflop=1", ""):
+            log = self.train(f"{flags} generator.init_from=narrow", "x", out, settings)["server"].text()
+            self.assertRegex(log, r"generator: loaded (\d+) of \1 parameters")
 
     def test_sites_learn_why_the_server_cannot_start(self):
         header = json.dumps({"weight": {"dtype": "F32", "shape": [1, 1], "data_offsets": [0, 4]}}).encode()

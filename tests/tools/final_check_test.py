@@ -51,7 +51,7 @@ class FinalCheck(unittest.TestCase):
 
     def test_counts_steps_on_any_placement(self):
         sites = f"--set data.sites=sites {COLLAPSE}"
-        self.assertEqual(self.finding(f"{sites} --iterations 1 --out short"), "")
+        self.assertEqual(self.finding(f"{sites} algorithm.local_steps=50 --iterations 2 --out short"), "")
         found = self.finding(f"{sites} --iterations 2")
         self.assertIn("the generator has collapsed", found)
         self.assertEqual(self.finding(f"{sites} --iterations 2 --out launched", before="launch --ranks 3 --"), found)

@@ -249,7 +249,7 @@ class ImageDatasetTest(unittest.TestCase):
             self.assertEqual(self.convert(name).shape[-1], channels, name)
             self.assertEqual("--channels 3 keeps" in self.log, channels == 1)
         self.assertEqual(self.convert("marked --channels 3").shape[-1], 3)
-        self.assertIn("pass --channels 1 at all sites", self.agon("plan --set data.sites=gray --iterations 1"))
+        self.assertIn("pass --channels 1 at all sites", self.agon("plan --set data.sites=gray --iterations 2"))
 
     def test_transparent_colors_do_not_bleed(self):
         images = self.noise(2, 32, 32, 4)

@@ -146,7 +146,7 @@ class LargeDataTest(unittest.TestCase):
         for site in range(5):
             with open(f"sites/{site}.npy", "wb") as file:
                 write_npy(file, IMAGES + site, COUNT // 5 // KINDS * KINDS + KINDS)
-        self.agon(f"{TRAIN.replace('--workers 1', '')} data.sites=sites data.path=")
+        self.agon(f"{TRAIN.replace('--workers 1', '')} data.sites=sites data.path= algorithm.name=md-gan")
 
     def test_a_full_disk_is_explained_and_leaves_nothing(self):
         self.write_hdf5()

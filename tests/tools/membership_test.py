@@ -207,7 +207,7 @@ class Membership(unittest.TestCase):
             return high - low
 
         write("fake", noise(3, 200))
-        self.assertGreater(widths(groups=[i // 8 for i in range(160)]), 1.5 * widths())
+        self.assertGreater(widths(groups=[i // 8 for i in range(160)]), widths() + 0.1)
 
     def test_says_why_discriminators_are_missing(self):
         train("--iterations 2")

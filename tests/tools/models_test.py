@@ -275,7 +275,7 @@ class Training(Case):
         Path("heads.toml").write_text(HEADS)
         run = "train heads.toml --download lab/tiny --data real.npz --quiet --json --iterations"
         expected = self.agon(f"launch --ranks 3 --over grpc -- {run} 6 --out ranks")["weights_hash"]
-        self.assertEqual(len(self.hub.requests), 3, "expected one download for all ranks")
+        self.assertEqual([path for path, _ in self.hub.requests].count("/blob"), 1, "expected one download for all ranks")
         self.assertEqual(self.agon(f"{run} 6 --out one")["weights_hash"], expected)
         self.agon(f"{run} 1 --set discriminator.init_from=one --out tuned")
         self.agon("train --resume --out one --iterations 8 --quiet")
@@ -323,7 +323,7 @@ class Automatic(Case):
 
         def has_classifier(run, classes, settings=""):
             np.savez(f"{classes}.npz", x=pixels, y=np.arange(60) % classes)
-            self.agon(f"train --data {classes}.npz --iterations 2 --out {run} {self.FAST} discriminator.backbone=lab/tiny {settings}")
+            self.agon(f"train --data {classes}.npz --iterations 4 --out {run} {self.FAST} discriminator.backbone=lab/tiny {settings}")
             return 'term = "adc"' in Path(run, "config.toml").read_text()
 
         self.assertFalse(has_classifier("one", 1))

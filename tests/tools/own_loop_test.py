@@ -177,7 +177,7 @@ class TrainedExample(Example):
 
     def test_passes_the_checks(self):
         lines = self.execute(self.new_folder(), BUILD / "bin" / self.name, "check", *self.data, *self.keys, *self.check_flags).splitlines()
-        self.assertEqual([line.split()[0] for line in lines], ["ok"] * 5)
+        self.assertEqual([line.split()[0] for line in lines], ["ok"] * 6)
 
 
 class OwnLoopTest(Example, unittest.TestCase):

@@ -123,8 +123,8 @@ class ParticipationTest(sites.SitesTest):
 
     def test_a_deadline_leaves_no_site_out(self):
         pack_sites("sites", [10] * 60)
-        self.train("run", "data.sites=sites algorithm.name=cyclic algorithm.local_steps=100 run.tflop=1 "
-                          "run.iterations=5000 run.minutes=0.0001")
+        Path("timed.toml").write_text(sites.SMALL.replace("iterations = 40", "iterations = 5000, tflop = 1, minutes = 0.0001"))
+        self.train("run", "data.sites=sites algorithm.name=cyclic algorithm.local_steps=100", source="timed.toml")
         self.assertLess(summary("run")["iterations"], 5000)
         self.assertGreaterEqual(min(summary("run")["worker_steps"]), 100)
 
@@ -140,6 +140,14 @@ class ParticipationTest(sites.SitesTest):
         self.agon("train --out run " + re.search(r"add (--resume --iterations \d+)", said)[1]).wait()
         self.assertEqual(summary("run")["worker_steps"], [50, 50])
         self.assertNotIn("workers_left_out", summary("run"))
+
+    def test_a_paper_s_preset_has_a_floor_at_sites_or_on_request(self):
+        pack_sites("sites", [10] * 5)
+        preset = "ren-serial-ring-mlp"
+        flags = "algorithm.schedule=best-channels algorithm.client_fraction=0.2 --iterations 20"
+        for run, more, left_out in ("paper", "world.workers=5", 4), ("floor", "world.workers=5 algorithm.turn_floor=always", 0), ("at", "data.sites=sites", 0):
+            self.train(run, f"{more} {flags}", source=preset)
+            self.assertEqual(summary(run)["worker_steps"].count(0), left_out, run)
 
     def test_serve_counts_the_steps_of_each_site_and_refuses_a_short_run(self):
         flags = "--set algorithm.name=cyclic algorithm.local_steps=3 --iterations"
@@ -166,6 +174,8 @@ class ParticipationTest(sites.SitesTest):
         self.assertIn("cat and dog", card)
         self.assertNotIn("owl", card)
         self.assertIn("no training image", self.agon("sample run --count 4 --labels owl --out owls/").wait(2))
+        self.agon("release run --out release --samples 100 --steps 10 --max-workers 0 --extractor none --force --allow-leaks").wait()
+        self.assertEqual({path.parent.name for path in Path("release/samples").rglob("*.png")}, {"cat", "dog"})
 
     def test_a_class_without_training_images_is_never_drawn(self):
         pack(Path("all.safetensors"), [0, 2] * 50, side=8)

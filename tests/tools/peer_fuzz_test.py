@@ -43,7 +43,7 @@ discriminator.layers = ["linear 40", "leaky_relu 0.2", "linear heads"]
 SWAPS = ["algorithm.swap_epochs=0.2", "algorithm.swap_optimizer_state=transfer"]
 SCENARIOS = {
     "swaps": SWAPS + ["algorithm.compress_feedback=top-k"],
-    "roaming": SWAPS + ["algorithm.discriminators=1", "run.seed=2"],  # the model is at worker 1 at a checkpoint
+    "roaming": SWAPS + ["algorithm.discriminators=1", "run.seed=1"],  # the model is at worker 1 at a checkpoint
     "unscreened": SWAPS + ["world.screening=off"],
     "async": SWAPS + ["algorithm.name=md-gan-async"],
     "fedavg": ["algorithm.name=fl-gan", "algorithm.round_iterations=4"],

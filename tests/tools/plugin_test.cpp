@@ -91,7 +91,7 @@ TEST_F(Plugin, InvalidFilesAreRejected) {
 TEST_F(Plugin, TheTemplatePassesTheCheck) {
   const Outcome outcome = run("agon check md-gan-weighted --plugin mine.so --set algorithm.swap_epochs=0.5");
   EXPECT_EQ(outcome.code, 0) << outcome.out;
-  EXPECT_EQ(std::count(outcome.out.begin(), outcome.out.end(), '\n'), 8) << "one line per requirement";
+  EXPECT_EQ(std::count(outcome.out.begin(), outcome.out.end(), '\n'), 9) << "one line per requirement";
 }
 
 TEST_F(Plugin, ReportsACrashDuringCheck) {

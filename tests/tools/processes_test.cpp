@@ -101,7 +101,7 @@ TEST_F(Processes, MatchSingleProcessBitwise) {
             "algorithm.swap_epochs=0.02 --set gan.shared_init=false"},
         Row{"md-gan-ring-mlp",
             "--set algorithm.discriminators=1 --set algorithm.swap_optimizer_state=reset --set "
-            "algorithm.swap_epochs=0.02"},
+            "algorithm.swap_epochs=0.015"},
         Row{"gossip-ring-mlp",
             "--set algorithm.round_iterations=4 --set algorithm.optimizer_state=reset --set "
             "algorithm.workers_per_chunk=2 "

@@ -12,11 +12,14 @@ import subprocess
 import sys
 import tempfile
 import unittest
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 sys.dont_write_bytecode = True
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tools/dev/lib"))
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "support"))
 import interpreter  # noqa: E402
+from ports import reserve_port  # noqa: E402
 
 interpreter.require_or_skip("numpy", "onnxruntime", "markdown_it")
 import numpy as np  # noqa: E402
@@ -47,12 +50,14 @@ def edit_json(path, drop=(), **changes):
 
 
 class Case(unittest.TestCase):
+    launcher = ()
+
     def setUp(self):
         os.chdir(self.enterContext(tempfile.TemporaryDirectory()))
         self.addCleanup(os.chdir, BUILD)
 
     def agon(self, words, code=0, *more):
-        done = subprocess.run([BUILD / "bin/agon", *words.split(), *more], capture_output=True, text=True, timeout=300,
+        done = subprocess.run([*self.launcher, BUILD / "bin/agon", *words.split(), *more], capture_output=True, text=True, timeout=300,
                               env=dict(os.environ, AGON_CACHE="cache", OMP_NUM_THREADS="1", HF_HUB_OFFLINE="1"))
         self.assertEqual(done.returncode, code, done.stderr)
         return done.stdout + done.stderr
@@ -63,6 +68,10 @@ class Case(unittest.TestCase):
 
 
 class Leaks(Case):
+    def train(self, more="", **arrays):
+        """Trains a generator that ignores its input, so that an audit draws the same image as `agon sample`."""
+        super().train(f'generator.layers=[{{layer="scale",factor=0}},{{layer="linear",out_features=64}},{{layer="reshape",height=8,width=8,channels=1}},"tanh"] {more}', **arrays)
+
     def fail_audit(self, source):
         """Audits `source` against data that hold its samples."""
         self.agon(f"sample {source} --count 100 --out samples.npy")
@@ -150,9 +159,10 @@ class Leaks(Case):
         self.agon(f"audit run {AUDIT}")
         self.agon("export run --out g.onnx")
 
-        name = "g" * 238 + ".safetensors"  # The name of its record is too long, also for root.
-        shutil.copy("run/generator.safetensors", name)
-        self.assertIn("cannot be recorded", self.agon(f"audit {name} --data data.npz {AUDIT}", 2))
+        os.chmod("run", 0o555)
+        self.addCleanup(os.chmod, Path("run").absolute(), 0o755)
+        self.launcher = ["setpriv", "--bounding-set=-dac_override"] if os.geteuid() == 0 else []
+        self.assertIn("cannot be recorded", self.agon(f"audit run {AUDIT} --out audit.html", 2))
 
 
 class Cards(Case):
@@ -202,23 +212,27 @@ class Values(Case):
         os.mkdir("sites")
         for name, weights, groups in ("a", np.r_[213.25, 60 + np.arange(39)], np.arange(40)), ("b", np.full(10, 73.375), np.zeros(10, int)):
             np.savez(f"sites/{name}.npz", images=noise(len(groups), 8, 8, seed=len(groups)), attributes=weights[:, None], attribute_names=["weight"], groups=groups)
-        self.agon(f"{TRAIN.replace('--workers 1', '')} data.sites=sites")
+        address = f"127.0.0.1:{reserve_port()}"
+        joins = [f"join {address} --data sites/{name}.npz --name {name} --out {name} --hold-out no --trust-server" for name in "ab"]
+        joins = [join + re.search(r" --consent names-\w+", self.agon(join, 2))[0] for join in joins]
+        with ThreadPoolExecutor() as pool:
+            list(pool.map(self.agon, [f"serve --sites 2 --listen {address} --iterations 2 --out run", *joins]))
         sent = [json.loads(json.loads(site)["annotations"]) for site in json.loads(Path("run/.sites").read_text())]
         self.assertEqual([[site["attributes"][0][end] for end in ("low", "high")] for site in sent], [[60, 150], [70, 70]])
         self.assertNotRegex(str(sent), r"213\.25|73\.37")
 
     def test_the_range_of_floats_is_rounded_except_in_a_run_that_has_the_exact_one(self):
-        images = np.random.default_rng(0).uniform(50, 90, (120, 1, 8, 8)).astype(np.float32)
-        images[0, 0, 0, :2] = 213.25, 41.75
+        images = np.random.default_rng(0).uniform(500, 900, (120, 1, 8, 8)).astype(np.float32)
+        images[0, 0, 0, :2] = 2132.5, 417.5
         self.train(images=images)
-        self.assertEqual(json.loads(metadata_of("run/generator.safetensors")["units"])["windows"], [[40, 220]])
+        self.assertEqual(json.loads(metadata_of("run/generator.safetensors")["units"])["windows"], [[400, 2200]])
         shutil.rmtree("run")
         self.train("data.exact_range=true", images=images)
         config = Path("run/config.toml")
         config.write_text(config.read_text().replace("exact_range = true", ""))  # as agon 0.1.0 writes it
         self.assertNotIn("not exactly those", self.agon(f"audit run {AUDIT}"))
         self.agon("train --resume --out run --iterations 3 --quiet")
-        self.assertEqual(json.loads(metadata_of("run/generator.safetensors")["units"])["windows"], [[41.75, 213.25]])
+        self.assertEqual(json.loads(metadata_of("run/generator.safetensors")["units"])["windows"], [[417.5, 2132.5]])
 
 
 class Programs(Case):

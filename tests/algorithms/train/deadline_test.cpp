@@ -92,14 +92,15 @@ TEST(Deadline, ThePlanAndSimulatedCrashesFollowAShortening) {
     const std::string& toml;
     const char* assignment;
     std::vector<int64_t> crashes = {};
+    const char* exchanges = "algorithm.swap_epochs=0";
   };
   for (const Row& row : {Row{kRing, "world.crash_every=auto", {8, 12, 16, 20}},
                          {kRing, "world.crash_every=9", {9, 18}},
-                         {kRing, "algorithm.name=fl-gan"},
+                         {kRing, "algorithm.name=fl-gan", {}, "algorithm.round_iterations=8"},
                          {kStrokes, "teacher.steps=1"}}) {
     SCOPED_TRACE(row.assignment);
     const Settings settings =
-        settings_of(row.toml, {row.assignment, "world.workers=4", "algorithm.swap_epochs=0", "run.evaluate_every=0",
+        settings_of(row.toml, {row.assignment, "world.workers=4", row.exchanges, "run.evaluate_every=0",
                                "run.iterations=100", "run.rescheduled=\"4:20\""});
     const Summary summary = train(settings);
     std::vector<int64_t> crashes;

@@ -662,6 +662,7 @@ TEST(TrainingLoop, EdgeCasesAreAsInPyTorchOrErrors) {
   const Model G = world.server_model(sequential("G", kPair, {"concatenate_class 2; linear 1"}));
   world.next_iteration();
   EXPECT_MISTAKE("call step() without it", const Value loss = G(x, y.argmax()); G.backward(loss); G.step(loss));
+  G.step();
   EXPECT_MISTAKE("{.channels = 2}", world.randn(4, {2}));
   EXPECT_MISTAKE("a channel for each class", cross_entropy(x.sum(), x.sum()));
   EXPECT_MISTAKE(".safetensors", G.save("g.pth"));

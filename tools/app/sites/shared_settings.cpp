@@ -45,7 +45,7 @@ const std::map<std::string, std::string>& shared_keys() {
        "fitness_batches generator_steps kappa mixture_sigma model_bits mustangs optimizer_state "
        "rate_mutation rate_probability reference_impl round_epochs round_iterations scatter schedule "
        "server_batch skip_discriminator swap swap_epochs swap_optimizer_state topk_fraction tournament "
-       "workers_per_chunk"}};
+       "turn_floor workers_per_chunk"}};
   return keys;
 }
 

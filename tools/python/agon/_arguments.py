@@ -112,7 +112,7 @@ def _assignments(name: str, value: Any, flags: list[str]) -> Iterator[tuple[str,
     else:
         keys = sorted(set(_core.keys()))
         found = [key for key in keys if name in (key.split(".")[1], key.replace(".", "_")) or key == name + ".name"]
-        if not found:
+        if not found or name == "epsilon":
             raise _unknown(name, flags + [short for key in keys for short in (key.split(".")[1], key.replace(".", "_"))])
         if len(found) > 1:
             raise UsageError(f"{name} is ambiguous; expected {' or '.join(key.replace('.', '_') for key in found)}")

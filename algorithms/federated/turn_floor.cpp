@@ -1,4 +1,4 @@
-#include "algorithms/core/turn_floor.h"
+#include "algorithms/federated/turn_floor.h"
 
 #include <algorithm>
 #include <utility>
@@ -9,7 +9,10 @@ TurnFloor::TurnFloor(TrainContext& context, int64_t per_round)
     : context_(context), first_window_((context.gan().workers + per_round - 1) / per_round) {
   if (first_window_ == 1) return;  // Every worker trains in every round.
   const int64_t workers = context.gan().workers;
-  last_turns_.resize(workers);
+  const char* const key = "algorithm.turn_floor";
+  const bool has_sites = !context.gan().count_scales.empty();
+  if (has_sites || !context.settings().has(key) || context.settings().text(key) == "always")
+    last_turns_.resize(workers);
   context.state().add_optional(
       "last turns", [this] { return last_turns_.empty() ? nlohmann::json() : nlohmann::json(last_turns_); },
       [this, workers](const UntrustedJson* saved) {

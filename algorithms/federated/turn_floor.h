@@ -2,11 +2,20 @@
 #pragma once
 
 #include <cstdint>
+#include <string>
 #include <vector>
 
 #include "algorithms/core/context.h"
 
 namespace agon {
+
+/// Holds the key with which the presets of a paper keep its schedule.
+struct TurnFloorOptions {
+  Keys keys;
+  std::string where = keys.choice("algorithm.turn_floor", "always", {"always", "at-sites"},
+                                  "When a schedule that selects workers must give each of them turns. With at-sites, "
+                                  "the workers of a partitioned dataset follow the paper's rule alone.");
+};
 
 /// Guarantees every alive worker a minimum of turns, whatever a schedule prefers.
 ///
@@ -15,7 +24,8 @@ namespace agon {
 /// the guarantee also holds for a run that a deadline shortens or that is extended. They double, so that the few images
 /// of a small site are not repeated until the generator copies them.
 ///
-/// A run whose checkpoint has no record of turns keeps the schedule that it began with, without a floor.
+/// TurnFloorOptions can turn the floor off, if the algorithm declares them. A run whose checkpoint has no record of
+/// turns keeps the schedule that it began with, without a floor.
 class TurnFloor {
  public:
   /// Sets up the floor for a schedule that chooses `per_round` workers in each round, and registers its state.
