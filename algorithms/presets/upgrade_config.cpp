@@ -75,6 +75,8 @@ std::string dotted_key_toml(const json& table) {
 
 }  // namespace
 
+bool is_added_key(const std::string& key) { return key == "algorithm.turn_floor"; }
+
 std::string upgrade_config(const std::string& text, const std::string& origin, ConfigUse use) {
   FileFormat format;
   const json stored = parse_toml(text, origin, nullptr, &format);

@@ -18,6 +18,10 @@ enum class ConfigUse {
 /// for a key that this build does not know, and RefusedFile for a file of a newer format.
 std::string upgrade_config(const std::string& text, const std::string& origin, ConfigUse use);
 
+/// Returns true for a key that the config.toml of an earlier run lacks, and whose default leaves that run unchanged.
+/// upgrade_config() cannot add such a key, because only some algorithms have it, and those may come from a plugin.
+bool is_added_key(const std::string& key);
+
 /// Works like resolve_settings() for a preset or a result of upgrade_config(), which needs no further upgrade.
 Settings resolve_upgraded(const std::string& toml, const std::string& origin, const std::vector<std::string>& overrides,
                           const std::string& origin_of_overrides = "--set");

@@ -410,8 +410,9 @@ TEST_F(Sites, LeaveIfTheAlgorithmChanges) {
   kill(server, SIGKILL);
   wait_exit(server, "server");
   std::string config = contents(folder_ / "run/config.toml");
-  const size_t section = config.find("\n[algorithm]");
-  config.replace(section, config.find("\n[", section + 1) - section, "\n[algorithm]\nname = \"all-reduce\"\n");
+  config.replace(config.find("\"md-gan\""), 8, "\"all-reduce\"");
+  const size_t own_keys = config.find("\nkappa = ");  // MD-GAN's keys end the section.
+  config.erase(own_keys, config.find("\n[", own_keys) - own_keys);
   std::ofstream(folder_ / "run/config.toml") << config;
   spawn("other", fmt::format("serve --resume --sites 2 --listen 127.0.0.1:{} --out run", port_));
   for (const auto& [child, name] : {std::pair{one, "one"}, {two, "two"}}) {

@@ -249,7 +249,8 @@ class Means(Case):
         np.savez("real.npz", x_train=noise(48), y_train=list("abcd") * 12, x_test=noise(24), y_test=list("ab") * 12)
         covered = "the real images 2 of 4"
         for seed in 1, 2:
-            self.assertIn(covered, self.agon(f"train --data real.npz --out {seed} --seed {seed} {FAST.replace('--quiet', '')} run.evaluate_every=1 eval.samples=20"))
+            flags = f"{FAST.replace('--quiet', '')} run.evaluate_every=1 eval.samples=20"
+            self.assertIn(covered, self.agon(f"train --data real.npz --out {seed} --seed {seed} {flags}"))
         summary = json.loads(Path("2/summary.json").read_text())
         del summary["scores"]["fd"]
         Path("2/summary.json").write_text(json.dumps(summary))

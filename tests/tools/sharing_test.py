@@ -70,7 +70,8 @@ class Case(unittest.TestCase):
 class Leaks(Case):
     def train(self, more="", **arrays):
         """Trains a generator that ignores its input, so that an audit draws the same image as `agon sample`."""
-        super().train(f'generator.layers=[{{layer="scale",factor=0}},{{layer="linear",out_features=64}},{{layer="reshape",height=8,width=8,channels=1}},"tanh"] {more}', **arrays)
+        layers = '[{layer="scale",factor=0},{layer="linear",out_features=64},{layer="reshape",height=8,width=8,channels=1},"tanh"]'
+        super().train(f"generator.layers={layers} {more}", **arrays)
 
     def fail_audit(self, source):
         """Audits `source` against data that hold its samples."""
@@ -211,7 +212,8 @@ class Values(Case):
     def test_a_site_sends_no_persons_attribute(self):
         os.mkdir("sites")
         for name, weights, groups in ("a", np.r_[213.25, 60 + np.arange(39)], np.arange(40)), ("b", np.full(10, 73.375), np.zeros(10, int)):
-            np.savez(f"sites/{name}.npz", images=noise(len(groups), 8, 8, seed=len(groups)), attributes=weights[:, None], attribute_names=["weight"], groups=groups)
+            np.savez(f"sites/{name}.npz", images=noise(len(groups), 8, 8, seed=len(groups)), groups=groups,
+                     attributes=weights[:, None], attribute_names=["weight"])
         address = f"127.0.0.1:{reserve_port()}"
         joins = [f"join {address} --data sites/{name}.npz --name {name} --out {name} --hold-out no --trust-server" for name in "ab"]
         joins = [join + re.search(r" --consent names-\w+", self.agon(join, 2))[0] for join in joins]

@@ -47,7 +47,8 @@ void check_config_complete(const Settings& settings, const std::string& text, co
       const std::string key = section + "." + name;
       const bool is_overridden = std::ranges::any_of(
           overrides, [&](const std::string& assignment) { return assignment.substr(0, assignment.find('=')) == key; });
-      if (!is_overridden && !recorded.value(section, nlohmann::json::object()).contains(name)) missing.push_back(key);
+      if (is_overridden || is_added_key(key)) continue;
+      if (!recorded.value(section, nlohmann::json::object()).contains(name)) missing.push_back(key);
     }
   if (!missing.empty())
     fail(ErrorCode::kData, "{} lacks {}{}: it is corrupt; restore it, or pass the missing keys with --set", config,
