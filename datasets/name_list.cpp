@@ -64,6 +64,12 @@ std::string quoted_name(const std::string& name) {
   return quoted + '"';
 }
 
+std::vector<std::string> listed_names(std::vector<std::string> names) {
+  for (std::string& name : names)
+    if (name.starts_with('"') || split_names(name) != std::vector{name}) name = quoted_name(name);
+  return names;
+}
+
 size_t column_colon(const std::string& text) {
   const std::vector<size_t> colons = separator_positions(text, ':');
   return colons.empty() ? text.npos : colons.back();

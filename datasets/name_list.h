@@ -19,6 +19,9 @@ std::vector<std::string> split_names(const std::string& text);
 /// Returns `name` as split_names() reads it back: in quotes, if it needs them.
 std::string quoted_name(const std::string& name);
 
+/// Returns `names` for a list that users read or paste. Only those that split_names() would change are in quotes.
+std::vector<std::string> listed_names(std::vector<std::string> names);
+
 /// Returns the position of the colon in FILE:COLUMN, which is the last one outside of quotes, or npos.
 size_t column_colon(const std::string& text);
 

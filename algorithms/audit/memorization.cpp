@@ -153,9 +153,11 @@ Verdict Memorization::verdict() const {
   // If samples are like real images, the near-duplicates of both are divided in proportion to their numbers.
   const double fraction = static_cast<double>(matches.size()) / (matches.size() + held_out + leave_one_out);
   const double p_value = binomial_tail(near_duplicates, near_duplicates + real_duplicates, fraction);
-  const bool many_duplicates = p_value < 0.01 && Proportion::of(near_duplicates, std::ssize(matches)).value >
-                                                     Proportion::of(held_out_duplicates, held_out).value;
-  if (exact_copies > 0 || many_copies || many_duplicates) return Verdict::kFail;
+  const Proportion duplicates = Proportion::of(near_duplicates, std::ssize(matches));
+  const bool many_duplicates = p_value < 0.01 && duplicates.value > Proportion::of(held_out_duplicates, held_out).value;
+  // That test has no power with few real images, which are just the ones that a generator copies most.
+  const bool only_samples_duplicate = real_duplicates == 0 && duplicates.low > 0.01;
+  if (exact_copies > 0 || many_copies || many_duplicates || only_samples_duplicate) return Verdict::kFail;
   if (is_blind) return Verdict::kReview;
   if (near_duplicates == 0) return Verdict::kPass;
   // There are some near-duplicates, but not significantly many. That says little if the real images are few, so a pass

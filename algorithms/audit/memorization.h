@@ -39,7 +39,8 @@ struct Memorization {
   /// Returns true if over 1% of the held-out images are near-duplicates.
   bool held_out_is_contaminated() const { return 100 * held_out_duplicates > held_out; }
 
-  /// Returns kFail for one exact copy, and for significantly more copies or near-duplicates than real images have.
+  /// Returns kFail for one exact copy, for significantly more copies or near-duplicates than real images have, and for
+  /// over 1% of near-duplicates if the real images, however few, have none.
   /// Returns kPass if near-duplicates are as rare as among real images (p > 0.05), and else kReview, which includes any
   /// near-duplicate if the real images have none, or are fewer than 100. Never returns kPass if `is_blind`.
   Verdict verdict() const;

@@ -1,6 +1,7 @@
 #include "algorithms/gan/aggregation.h"
 
 #include <algorithm>
+#include <nlohmann/json.hpp>
 
 #include "algorithms/core/faults.h"
 #include "algorithms/core/options.h"
@@ -28,7 +29,7 @@ RobustAggregation::RobustAggregation(const TrainContext& context, int64_t worker
   std::vector<std::string> remedies = {"more workers"};
   for (const auto& [setting, remedy] : {std::pair{"algorithm.kappa", "a smaller algorithm.kappa"},
                                         {"algorithm.client_fraction", "a larger algorithm.client_fraction"}})
-    if (context.settings().has(setting)) remedies.emplace_back(remedy);
+    if (context.settings().has(setting) && context.settings().raw(setting) != 1) remedies.emplace_back(remedy);
   if (fewest_alive_workers(context) < context.gan().workers)
     remedies.emplace_back("fewer scheduled failures and joins");
   remedies.emplace_back(aggregation_.tolerate > 1 ? "a smaller tolerance" : "the rule \"mean\"");

@@ -289,6 +289,9 @@ class Names(Case):
             self.agon(f"sample run --count 2 --no-teacher --labels={shlex.quote(name)} --out x.npz")
             with np.load("x.npz") as file:
                 self.assertEqual((list(file["class_names"]), list(file["arr_1"])), (names, [index] * 2))
+        self.agon("""sample run --count 2 --no-teacher --labels '"tench, Tinca tinca"' --out x.npz""")
+        self.assertEqual(list(np.load("x.npz")["arr_1"]), [0, 0])
+        self.assertIn("""classes: "tench, Tinca tinca", say "cheese", ""\"quoted""\", it's,""", self.agon("export run --out g.onnx"))
         self.assertIn("tench, Tinca tinca", self.agon("data split data.npz --preview --workers 2"))
 
     def test_the_advice_for_an_unlisted_class(self):

@@ -116,13 +116,25 @@ class Leaks(Case):
         self.fail_audit("run")
         failed = max(Path("run/checkpoints").iterdir())
         self.agon("train --resume --out run --iterations 3 --quiet")
-        self.assert_refused("run", "Run agon audit on these weights, with the same data and at least 100 samples")
+        self.assert_refused("run", "Run agon audit on these weights, with the training data and at least 100 samples")
+        np.savez("other.npz", images=noise(120, 8, 8, seed=1), labels=np.arange(120) % 2)
+        self.agon(f"audit run --data other.npz {AUDIT}")
+        self.assert_refused("run", "other weights")
+        self.agon(f"release run --data other.npz --force --out no {AUDIT}", 5)
         self.agon(f"audit run {AUDIT.replace('100', '20')}")
         self.assert_refused("run", "other weights")
         self.agon(f"audit run {AUDIT}")
         self.agon("export run --out model/")
         self.agon("export model --out g.onnx")
         self.assert_refused(failed, "that verdict stands")
+
+    def test_an_audit_with_other_data_hides_no_reason(self):
+        self.train()
+        self.agon(f"audit run {AUDIT}")
+        first = json.loads(Path("run/verdict.json").read_text())
+        np.savez("other.npz", images=noise(120, 8, 8, seed=1), labels=np.arange(120) % 2)
+        self.assertIn("not exactly those", self.agon(f"audit run --data other.npz {AUDIT}"))
+        self.assertEqual((first["verdict"], json.loads(Path("run/verdict.json").read_text())["reasons"]), ("review", first["reasons"]))
 
     def test_audits_of_a_model_and_of_a_single_file_are_kept(self):
         self.train()

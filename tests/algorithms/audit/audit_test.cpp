@@ -199,6 +199,17 @@ TEST(Memorization, NearDuplicatesCountOnlyAboveTheRealRate) {
   EXPECT_EQ(verdict(1, 5000, 9, /*exact=*/1), Verdict::kFail);
 }
 
+TEST(Memorization, FailsFrequentNearDuplicatesHoweverFewTheRealImagesAre) {
+  for (const int64_t real : {3, 16, 100, 400, 2000}) {
+    const auto verdict = [&](int64_t near) {
+      return Memorization{.matches = std::vector<Match>(2000), .near_duplicates = near, .leave_one_out = real}
+          .verdict();
+    };
+    EXPECT_EQ(verdict(40), Verdict::kFail) << real;
+    EXPECT_EQ(verdict(2), Verdict::kReview) << real;
+  }
+}
+
 TEST(Memorization, FindsTheRealRateInTheTrainingImagesIfTheHeldOutOnesShowNone) {
   // Images of noise, of which the first `twins` nearly equal others of seed 1.
   const auto noise = [](uint64_t seed, int64_t count, int64_t twins) {

@@ -243,7 +243,7 @@ void add_commands(CLI::App& program) {
       "  agon train md-gan-ring-mlp                        train on built-in 2D data\n"
       "  agon train md-gan-mnist-mlp --data mnist/         train MD-GAN on MNIST with ten workers\n{}"
       "Exit codes: 0 success, 2 invalid usage or configuration, 3 invalid or missing data, 4 the run failed, 5 an "
-      "audit reached --fail-on, 128 + N stopped by signal N after a checkpoint.",
+      "audit found a leak or reached --fail-on, 128 + N stopped by signal N after a checkpoint.",
       has_all_parts
           ? "  agon train --data PATH                            train on your images, with automatic settings\n"
           : "",

@@ -52,7 +52,7 @@ inline std::shared_ptr<bool> add_json_flag(CLI::App& command, const std::string&
 /// Adds --force, which sets Frontend::force.
 inline void add_force_flag(CLI::App& command) {
   command.add_flag("--force", terminal().force,
-                   "Replace a file even if it holds the input data, or agon did not write it");
+                   "Replace a file even if it holds the input data or your edits, or agon did not write it");
 }
 
 /// Adds --seed, which accepts the same values as run.seed.

@@ -1,6 +1,6 @@
 // The main() of `agon` and of run_program(): sets up the process, runs a command from commands/, and turns errors into
 // exit codes (0 success, 2 invalid usage or configuration, 3 invalid or missing data, 4 the run failed, 5 an audit
-// reached --fail-on, 128 + N stopped by signal N).
+// found a leak or reached --fail-on, 128 + N stopped by signal N).
 #include <fcntl.h>
 #include <sys/prctl.h>
 #include <sys/stat.h>

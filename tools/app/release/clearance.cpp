@@ -57,7 +57,7 @@ std::optional<Leak> find_leak(const std::vector<AuditRecord>& audits, const Shar
   constexpr const char* kOverride = "pass --allow-leaks, which the model will record";
   if (leak.is_inherited)
     fail(ErrorCode::kVerdict,
-         "nothing was written, because {}. Run agon audit on these weights, with the same data and at least {} "
+         "nothing was written, because {}. Run agon audit on these weights, with the training data and at least {} "
          "samples, or {}",
          leak.text(), format_count(samples_to_clear(audit)), kOverride);
   fail(ErrorCode::kVerdict,

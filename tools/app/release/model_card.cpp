@@ -3,6 +3,7 @@
 #include <sstream>
 
 #include "algorithms/train/provenance.h"
+#include "datasets/name_list.h"
 #include "datasets/pixel_text.h"
 #include "engine/text.h"
 #include "tools/app/format.h"
@@ -57,8 +58,8 @@ std::string data_rows(const SamplingSpec& spec) {
   add(spec.pixels.depth > 0 ? "Height x width x depth" : "Height x width x channels",
       fmt::format("{} x {} x {}", spec.sample.height, spec.sample.width, spec.sample.channels));
   if (source_window(spec)) add("Values", trimmed(window_text(*spec.pixels.window) + " " + spec.pixels.units));
-  add("Classes", format_list(names_of_learned_classes(spec)));
-  add("Attributes", format_list(spec.annotations.attribute_names()));
+  add("Classes", format_list(listed_names(names_of_learned_classes(spec))));
+  add("Attributes", format_list(listed_names(spec.annotations.attribute_names())));
   if (const size_t classes = spec.annotations.mask_values.size(); classes > 0)
     add("Masks", fmt::format("{} classes, with the background", classes));
   add("**Warning**", unfinished_text(spec));

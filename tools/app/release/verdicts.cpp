@@ -166,6 +166,8 @@ AuditRecord AuditRecord::of(const Generator& generator, const Audit& audit) {
   add(Attack::kSamples, audit.sample_attack);
   add(attack_on_annotations(record.model), audit.soft_label_attack);
   add(Attack::kTeacher, audit.teacher_attack);
+  if (!generator.spec().provenance.empty() && !audit.data.is_given_to_training)
+    std::erase_if(record.attacks, [](const auto& entry) { return entry.second != Outcome::kLeak; });
   attribute_failure(record);
   return record;
 }
@@ -213,8 +215,10 @@ std::optional<AuditRecord> standing_audit(const std::vector<AuditRecord>& audits
   std::optional<AuditRecord> standing;
   for (const AuditRecord& record : audits) {
     if (!is_about(record, model)) continue;
-    const bool supersedes = !standing || (record.samples >= standing->samples && !has_leak_of(*standing, model));
-    if (supersedes || severity(record) > severity(*standing)) standing = record;
+    if (!standing) standing = record;
+    const bool is_as_thorough = record.samples >= standing->samples &&
+                                record.attacks.contains(Attack::kCopies) >= standing->attacks.contains(Attack::kCopies);
+    if ((is_as_thorough && !has_leak_of(*standing, model)) || severity(record) > severity(*standing)) standing = record;
   }
   return standing;
 }

@@ -42,7 +42,7 @@ struct AuditRecord {
   Verdict verdict = Verdict::kPass;
   int64_t samples = 0;
   std::vector<std::string> reasons = {};   ///< worst first
-  std::map<Attack, Outcome> attacks = {};  ///< those that ran
+  std::map<Attack, Outcome> attacks = {};  ///< those that ran on the training data, or found a leak in other data
   std::string file = {};                   ///< the file that it was read from; not in the JSON
 
   /// Returns the record of an `audit` of `generator`.
@@ -61,7 +61,7 @@ std::string folder_of_model(const std::string& source);
 std::vector<AuditRecord> stored_audits(const std::string& source);
 
 /// Returns the one of `audits` whose verdict stands for `model`, if any is about it. A later audit replaces an earlier
-/// one if it is worse, or if it has as many samples and the earlier one has found no leak.
+/// one if it is worse, or if it has as many samples and as suitable data, and the earlier one has found no leak.
 std::optional<AuditRecord> standing_audit(const std::vector<AuditRecord>& audits, const ModelHashes& model);
 
 /// Returns a sentence if the verdict of `standing` overrules that of the later `audit`, and "" otherwise.

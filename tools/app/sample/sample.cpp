@@ -131,6 +131,9 @@ std::vector<int32_t> labels_of(const std::string& choice, int64_t count, uint64_
   if (choice.empty()) return spec.typical_labels(count);
   // A class name takes precedence over the word "cycle", an index and a dataset.
   if (const std::optional<int32_t> named = index_of_name(choice, names)) return std::vector<int32_t>(count, *named);
+  if (const std::vector<std::string> list = split_names(choice); list.size() == 1)
+    if (const std::optional<int32_t> quoted = index_of_name(list[0], names))
+      return std::vector<int32_t>(count, *quoted);
   if (choice == "cycle") return spec.cycled_labels(count);
   // An index is accepted only if no class is named by a number, which would make it ambiguous.
   const bool takes_index = std::ranges::none_of(names, is_numeric_class);
@@ -141,7 +144,7 @@ std::vector<int32_t> labels_of(const std::string& choice, int64_t count, uint64_
   }
   fail(ErrorCode::kUsage,
        "--labels is {}, expected cycle, a dataset with the same classes, or one of the classes {:.1000}{}", choice,
-       format_list(names, "or"), takes_index ? fmt::format(" (indices 0 to {})", spec.classes - 1) : "");
+       format_list(listed_names(names), "or"), takes_index ? fmt::format(" (indices 0 to {})", spec.classes - 1) : "");
 }
 
 /// Throws Error(kUsage) if one of `labels` is a class that the generator has not learned.
@@ -152,7 +155,7 @@ void check_learned(const std::vector<int32_t>& labels, const SamplingSpec& spec)
       fail(ErrorCode::kUsage,
            "the generator cannot draw \"{}\", because no training image of that class has reached it; train with such "
            "images, or choose {:.1000}",
-           names_of_classes(spec)[label], format_list(names_of_learned_classes(spec), "or"));
+           names_of_classes(spec)[label], format_list(listed_names(names_of_learned_classes(spec)), "or"));
 }
 
 /// Parses one `item` of --attributes, NAME=VALUE or NAME, and returns the index in `names` and the value. A name alone
@@ -164,10 +167,9 @@ std::pair<int32_t, double> parse_attribute_item(const std::string& item, const s
     if (const std::optional<int32_t> index = index_of_name(trimmed(item.substr(0, equals)), names))
       return {*index, value};
   }
-  std::vector<std::string> spelled;
-  std::ranges::transform(names, std::back_inserter(spelled), quoted_name);
   fail(ErrorCode::kUsage, "--attributes has \"{}\", but the generator has {}", item,
-       names.empty() ? "no attributes; remove it" : fmt::format("the attributes {:.1000}", format_list(spelled)));
+       names.empty() ? "no attributes; remove it"
+                     : fmt::format("the attributes {:.1000}", format_list(listed_names(names))));
 }
 
 /// Parses the value of --attributes, "NAME=VALUE,...", and returns the values by the attribute's index in `info`.
@@ -639,8 +641,8 @@ std::vector<std::string> model_warnings(const SamplingSpec& spec) {
 
 void show_model_text(const SamplingSpec& spec, const Frontend& frontend) {
   show_text("the model holds",
-            {{"classes", spec.class_names},
-             {"attributes", spec.annotations.attribute_names()},
+            {{"classes", listed_names(spec.class_names)},
+             {"attributes", listed_names(spec.annotations.attribute_names())},
              {"images", {spec.pixels.text()}}},
             frontend);
   for (const std::string& warning : model_warnings(spec)) frontend.print("agon: warning: {}\n", warning);

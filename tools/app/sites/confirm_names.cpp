@@ -4,6 +4,7 @@
 #include <string_view>
 #include <vector>
 
+#include "datasets/name_list.h"
 #include "engine/text.h"
 #include "tools/app/host.h"
 #include "tools/app/shared_text.h"
@@ -55,8 +56,8 @@ bool is_settings_hash(const std::string& consent) {
 void confirm_names(const DatasetMetadata& site, const NameConfirmation& given, const Frontend& frontend) {
   show_text("the server and the other sites will get",
             {{"site", {site.site}},
-             {"classes", site.classes},
-             {"attributes", site.annotations.attribute_names()},
+             {"classes", listed_names(site.classes)},
+             {"attributes", listed_names(site.annotations.attribute_names())},
              {"images", {site.pixels.text()}},
              {"warnings", warning_names(site.warnings)}},
             frontend);
