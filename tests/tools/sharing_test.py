@@ -178,6 +178,23 @@ class Leaks(Case):
         self.assertIn("cannot be recorded", self.agon(f"audit run {AUDIT} --out audit.html", 2))
 
 
+class SmallSites(Case):
+    def test_unseen_images_may_have_classes_that_a_site_lacks(self):
+        os.mkdir("sites")
+        for seed, (path, labels) in enumerate({"sites/big": "abc" * 40, "sites/small": "c" * 10, "unseen": "abc" * 20}.items()):
+            np.savez(path, images=noise(len(labels), 8, 8, seed=seed), labels=list(labels))
+        self.agon(f"{TRAIN.replace('--workers 1', '')} data.sites=sites")
+        shutil.copy("run/generator.safetensors", "g.safetensors")
+        self.agon("sample run --count 100 --out samples.safetensors")
+        self.agon(f"{TRAIN.replace('--out run', '--out alone')} --data sites/small.npz")
+        for source in "g.safetensors", "samples.safetensors", "alone":
+            flags = AUDIT.replace("--samples 100", "") if source.startswith("samples") else AUDIT
+            output = self.agon(f"audit {source} --data sites/small.npz --unseen unseen.npz {flags} --json")
+            result = json.loads(output.splitlines()[0])
+            attack = result["membership"]["nearest_neighbor"]
+            self.assertEqual((attack["members"], attack["non_members"], attack["lower_bound"]), (10, 20, False), source)
+
+
 class Cards(Case):
     def test_an_edited_card_stays(self):
         self.train()

@@ -46,12 +46,12 @@ std::optional<Dataset> held_out_part(const Dataset& test, const Dataset& train) 
   return in_memory(subset(unpacked(test), std::move(others)));
 }
 
-/// Returns `data` with its labels numbered as those of `train`, if `train` has all of its classes.
-Dataset with_classes_of(const Dataset& train, const Dataset& data) {
-  const auto is_known = [&](const std::string& name) { return std::ranges::count(train.class_names(), name) > 0; };
+/// Returns `data` with its labels numbered as those of `other`, if `other` has all of its classes.
+Dataset with_classes_of(const Dataset& other, const Dataset& data) {
+  const auto is_known = [&](const std::string& name) { return std::ranges::count(other.class_names(), name) > 0; };
   if (data.class_names().empty() || !std::ranges::all_of(data.class_names(), is_known)) return data;
   DatasetContents contents = data.contents();
-  apply_classes(train.class_names(), data.name(), contents.labels, contents.class_names);
+  apply_classes(other.class_names(), data.name(), contents.labels, contents.class_names);
   return Dataset(std::move(contents));
 }
 
@@ -266,6 +266,9 @@ AuditSource open_audit_data(const std::string& source, const std::optional<Prove
   if (fs::is_directory(real.name) && warning_kinds(real.data.train.findings()).contains(Finding::kOtherData))
     fail_mixed_folder(real.name, {"it holds two, and copies of what is left out would not be found"});
   if (!unseen.empty()) real.data.test = load_unseen(unseen, options, real.data.train);
+  // A small site may have no training image of some classes.
+  if (real.data.test && real.data.test->classes() > real.data.train.classes())
+    real.data.train = with_classes_of(*real.data.test, real.data.train);
   if (provenance)
     check_provenance(real, *provenance, fs::is_directory(source) ? source : fs::absolute(source).parent_path().string(),
                      !unseen.empty());
