@@ -163,6 +163,19 @@ Scores ranked_scores(const std::vector<Scores>& each, std::span<const GeneratorM
   return result;
 }
 
+nlohmann::json Scores::Ranked::to_json(const std::string& score_name) const {
+  nlohmann::json entry = {{"cell", holder}};
+  if (fd) entry["fd"] = *fd;
+  if (fd_train) entry["fd_train"] = *fd_train;
+  if (score) entry[score_name] = *score;
+  if (fd_logits) entry["fd_logits"] = *fd_logits;
+  if (tvd) entry["tvd"] = *tvd;
+  if (modes) entry["modes"] = *modes;
+  if (high_quality) entry["high_quality"] = *high_quality;
+  if (!standard_error.empty()) entry["stderr"] = standard_error;
+  return entry;
+}
+
 nlohmann::json Scores::to_json() const {
   nlohmann::json json = nlohmann::json::object();
   const auto add = [&](const std::string& name, const std::optional<double>& value) {
@@ -191,18 +204,7 @@ nlohmann::json Scores::to_json() const {
   json["split"] = split;
   if (real_samples > 0) json["real_samples"] = real_samples;
   if (generators > 1) json["generators"] = generators;
-  for (const Ranked& r : ranking) {
-    nlohmann::json entry = {{"cell", r.holder}};
-    if (r.fd) entry["fd"] = *r.fd;
-    if (r.fd_train) entry["fd_train"] = *r.fd_train;
-    if (r.score) entry[score_name] = *r.score;
-    if (r.fd_logits) entry["fd_logits"] = *r.fd_logits;
-    if (r.tvd) entry["tvd"] = *r.tvd;
-    if (r.modes) entry["modes"] = *r.modes;
-    if (r.high_quality) entry["high_quality"] = *r.high_quality;
-    if (!r.standard_error.empty()) entry["stderr"] = r.standard_error;
-    json["ranking"].push_back(std::move(entry));
-  }
+  for (const Ranked& ranked : ranking) json["ranking"].push_back(ranked.to_json(score_name));
   if (!features.empty()) json["features"] = features;
   if (!extractor.empty()) {
     json["extractor"] = extractor;

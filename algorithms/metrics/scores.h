@@ -27,6 +27,9 @@ struct Scores {
     std::optional<int64_t> modes;
     std::optional<std::pair<double, double>> selection_metric;
     std::map<std::string, double> standard_error;
+
+    /// Returns the JSON object, in which `score` is called `score_name`.
+    nlohmann::json to_json(const std::string& score_name) const;
   };
 
   /// Counts the classes that an evaluation covers. All counts are 0 if the real images have no labels.

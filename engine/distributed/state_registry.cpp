@@ -116,7 +116,7 @@ void StateRegistry::add_optional(const std::string& name, std::function<nlohmann
 }
 
 void StateRegistry::add_value(const std::string& name, Value value) {
-  if (!values_.try_emplace(name, std::move(value)).second)
+  if (!values_.emplace(name, std::move(value)).second)
     fail(ErrorCode::kUsage, "two state values are registered as \"{}\"; rename one of them", name);
 }
 
