@@ -4,6 +4,7 @@ imitations of their variables. Usage: launchers_test.py BUILD"""
 import getpass
 import json
 import os
+import shlex
 import shutil
 import socket
 import subprocess
@@ -113,7 +114,7 @@ class LaunchersTest(unittest.TestCase):
     @needs_slurm
     def test_slurm(self):
         self.start_slurm(cpus=3)
-        train = " ".join(TRAIN)
+        train = shlex.join(TRAIN)
         (self.folder / "job").write_text(f"""#!/bin/sh -e
 export MASTER_ADDR=$(hostname) MASTER_PORT={reserve_port()}
 srun --ntasks=3 --no-kill {train} --out pmi2
@@ -132,13 +133,13 @@ srun --ntasks=3 --mpi=none {train} --out none
     @needs_mpi
     def test_slurm_around_other_launchers(self):
         self.start_slurm(cpus=3)
-        train, launched = " ".join(TRAIN), " ".join(TRAIN[1:])
+        agon, train, launched = shlex.quote(AGON), shlex.join(TRAIN), shlex.join(TRAIN[1:])
         (self.folder / "job").write_text(f"""#!/bin/sh -e
 mpirun -n 2 {train} --out mpirun
 srun --ntasks=1 mpirun --oversubscribe -n 2 {train} --out srun-mpirun
-{AGON} launch --ranks 4 -- {launched} --out launch
-srun --ntasks=1 {AGON} launch --ranks 2 --over grpc -- {launched} --out srun-launch
-srun --ntasks=2 sh -c '{AGON} launch --ranks 1 -- {launched} --out separate-$SLURM_PROCID'
+{agon} launch --ranks 4 -- {launched} --out launch
+srun --ntasks=1 {agon} launch --ranks 2 --over grpc -- {launched} --out srun-launch
+srun --ntasks=2 sh -c '"$0" launch --ranks 1 -- {launched} --out separate-$SLURM_PROCID' {agon}
 MASTER_ADDR=127.0.0.1 MASTER_PORT={reserve_port()} {MPIEXEC} -launcher slurm -n 3 {train} --out mpiexec
 """)
         self.run_command("sbatch", "--wait", "--ntasks=3", "--output=job.log", "job")
@@ -168,7 +169,7 @@ MASTER_ADDR=127.0.0.1 MASTER_PORT={reserve_port()} {MPIEXEC} -launcher slurm -n 
                 "srun-torchrun": {**srun_variables(0, 1), **torchrun},
                 "mpirun-torchrun": {"OMPI_COMM_WORLD_SIZE": 2, "OMPI_COMM_WORLD_RANK": "{rank}", **torchrun},
                 "srun-mpiexec": {**srun_variables(0, 3), "PMI_SIZE": 2, "PMI_RANK": "{rank}", "MPI_LOCALNRANKS": 2}}.items():
-            command = " ".join(with_variables({**variables, **self.rendezvous()}, *TRAIN, "--out", name))
+            command = shlex.join(with_variables({**variables, **self.rendezvous()}, *TRAIN, "--out", name))
             self.run_command("sh", "-ec", f"{command.format(rank=1)} & {command.format(rank=0)}; wait $!")
             self.assert_distributed(name)
 
