@@ -1,14 +1,18 @@
-cmake_minimum_required(VERSION 3.22)
+cmake_minimum_required(VERSION 4.4)
 # Releases use -O2; the CPU kernels, cold code (AGON_COLD) and the tests set their own levels.
 set(CMAKE_CXX_FLAGS_RELEASE "-O2 -DNDEBUG" CACHE STRING "C++ flags of Release builds")
 project(agon VERSION 0.1.0 DESCRIPTION "Distributed GAN training" LANGUAGES CXX)
+if(CMAKE_CXX_COMPILER_ID STREQUAL GNU AND CMAKE_CXX_COMPILER_VERSION VERSION_LESS 16)
+  message(FATAL_ERROR "expected GCC 16 or newer, but ${CMAKE_CXX_COMPILER} is ${CMAKE_CXX_COMPILER_VERSION}. Delete "
+                      "${CMAKE_BINARY_DIR}, and set CXX to a newer one, or run tools/quickstart, which gets one from conda-forge.")
+endif()
 
 option(AGON_TESTS "Build the tests" ${PROJECT_IS_TOP_LEVEL})
 option(AGON_FUZZ "Build the libFuzzer targets (needs clang)" OFF)
 option(AGON_SANITIZE "Build the library alone, with AddressSanitizer and UndefinedBehaviorSanitizer" OFF)
 option(AGON_CUDA "Build the CUDA plugin where nvcc and cuBLAS are found" ON)
 option(AGON_UNITY "Compile groups of sources as one: a faster first build, but slower rebuilds" ON)
-option(AGON_WERROR "Treat the warnings of GCC 12, the compiler of CI, as errors" $ENV{CI})
+option(AGON_WERROR "Treat the warnings of GCC 16, the compiler of CI, as errors" $ENV{CI})
 option(AGON_ENGINE_ONLY "Build only agon::engine and its backends, which need fewer libraries" OFF)
 include(tools/dev/cmake/parts.cmake)
 if(DEFINED ENV{AGON_CPU_LEVELS})
@@ -18,9 +22,10 @@ set(AGON_CPU_LEVELS baseline x86-64-v3 x86-64-v4 CACHE STRING "x86-64 levels tha
 set(AGON_CUDA_ARCHITECTURES "$ENV{AGON_CUDA_ARCHITECTURES}" CACHE STRING
     "GPU architectures, such as 75;90, or all. Empty: those of this machine's GPUs, or 75 if it has none")
 
-set(CMAKE_CXX_STANDARD 20)
+set(CMAKE_CXX_STANDARD 23)
 set(CMAKE_CXX_STANDARD_REQUIRED ON)
 set(CMAKE_CXX_EXTENSIONS OFF)
+set(CMAKE_CXX_SCAN_FOR_MODULES OFF)  # There are no modules, and the scan would preprocess every source twice.
 set(CMAKE_POSITION_INDEPENDENT_CODE ON)
 set(CMAKE_EXPORT_COMPILE_COMMANDS ON)
 set(CMAKE_LINK_DEPENDS_NO_SHARED ON)  # A new commit changes the engine, which would link everything again.
@@ -36,20 +41,21 @@ set(CMAKE_INSTALL_RPATH_USE_LINK_PATH ON)  # for CUDA, MPI and other libraries o
 file(RELATIVE_PATH libraries ${CMAKE_INSTALL_FULL_BINDIR} ${CMAKE_INSTALL_FULL_LIBDIR})
 set(CMAKE_INSTALL_RPATH "$ORIGIN;$ORIGIN/../lib;$ORIGIN/${libraries}")  # for libraries, built programs, installed programs
 list(REMOVE_DUPLICATES CMAKE_INSTALL_RPATH)
+if(NOT CMAKE_EXE_LINKER_FLAGS MATCHES new-dtags)  # LD_LIBRARY_PATH overrides only a RUNPATH, which not every linker defaults to.
+  add_link_options(LINKER:--enable-new-dtags)
+endif()
 
 add_compile_options("$<$<COMPILE_LANGUAGE:CXX>:-Wall;-Wextra;-Wno-missing-field-initializers;-Wno-psabi>")
 add_compile_options($<$<COMPILE_LANG_AND_ID:CXX,GNU>:-Wno-subobject-linkage>)  # a source in a unity build looks like a header
+add_compile_options($<$<COMPILE_LANG_AND_ID:CXX,GNU>:-Wno-dangling-reference>)  # it flags every lookup by a temporary name
 if(CMAKE_CXX_COMPILER_ID STREQUAL Clang)  # It does not know GCC's pragmas, and warns about harmless generic code.
   add_compile_options("$<$<COMPILE_LANGUAGE:CXX>:-Wno-unknown-pragmas;-Wno-pass-failed;-Wno-unknown-warning-option;-Wno-unused-lambda-capture;-Wno-missing-braces>")
-endif()
-if(CMAKE_CXX_COMPILER_ID STREQUAL GNU AND CMAKE_CXX_COMPILER_VERSION VERSION_GREATER_EQUAL 13)
-  add_compile_options($<$<COMPILE_LANGUAGE:CXX>:-Wno-dangling-reference>)  # it flags every lookup by a temporary name
 endif()
 if(CMAKE_SYSTEM_PROCESSOR STREQUAL aarch64)  # Compute as on x86-64, where char is signed and a * b + c rounds twice.
   add_compile_options("$<$<COMPILE_LANGUAGE:CXX>:-fsigned-char;-ffp-contract=off>")
 endif()
 # Other compilers have other warnings, and instrumentation causes false ones.
-if(AGON_WERROR AND CMAKE_CXX_COMPILER_ID STREQUAL GNU AND CMAKE_CXX_COMPILER_VERSION MATCHES "^12[.]" AND NOT AGON_SANITIZE)
+if(AGON_WERROR AND CMAKE_CXX_COMPILER_ID STREQUAL GNU AND CMAKE_CXX_COMPILER_VERSION MATCHES "^16[.]" AND NOT AGON_SANITIZE)
   add_compile_options($<$<COMPILE_LANGUAGE:CXX>:-Werror>)
 endif()
 # Options for code whose speed does not matter. It compiles in two thirds of the time.
@@ -139,7 +145,7 @@ function(agon_component name)
 endfunction()
 
 # agon_cuda_sources(TARGET KERNELS) adds the CUDA backend to a target, and sets KERNELS to its .cu files. With AGON_UNITY
-# these are two files that include all kernels, because CMake has unity builds for CUDA only from 3.31 on.
+# these are two files that include all kernels, which the emulator compiles as C++.
 function(agon_cuda_sources target result)
   list(TRANSFORM AGON_CUDA_HOST_SOURCES PREPEND ${PROJECT_SOURCE_DIR}/ OUTPUT_VARIABLE host)
   set(gemms ${AGON_CUDA_GEMM_KERNELS})
@@ -177,7 +183,7 @@ endfunction()
 
 # The engine: kernels, networks, optimizers and collectives.
 agon_library(agon_engine engine)
-target_compile_features(agon_engine PUBLIC cxx_std_20)
+target_compile_features(agon_engine PUBLIC cxx_std_20)  # Users' CUDA files include the headers, and nvcc has no C++23.
 target_include_directories(agon_engine PUBLIC $<BUILD_INTERFACE:${PROJECT_SOURCE_DIR}>
                                               $<INSTALL_INTERFACE:${CMAKE_INSTALL_INCLUDEDIR}/agon>)
 target_link_libraries(agon_engine PUBLIC fmt::fmt nlohmann_json::nlohmann_json $<BUILD_INTERFACE:Threads::Threads>)

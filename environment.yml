@@ -1,21 +1,23 @@
-# Everything that agon needs to build, from conda-forge: for any x86-64 Linux with glibc 2.28 or newer, without root.
-# `AGON_CONDA=1 tools/quickstart` creates and uses this environment; see docs/how-to/install.md.
+# What agon needs to build, from conda-forge: for any x86-64 Linux with glibc 2.28 or newer, without root.
+# `AGON_CONDA=1 tools/quickstart` creates and uses this environment, and adds GCC 16; see docs/how-to/install.md.
 name: agon
 channels:
   - conda-forge
   - nodefaults
 dependencies:
-  # Toolchain. The sysroot sets the oldest glibc that the programs run on.
-  - gxx_linux-64=13
+  # Toolchain. This GCC is the newest that nvcc accepts as its host compiler; the runtime libraries are those of GCC 16.
+  - gxx_linux-64=14
+  - libstdcxx>=16
+  - libgomp>=16
   - sysroot_linux-64=2.28
-  - cmake>=3.25
+  - cmake>=4.4
   - ninja
   - ccache
   # Libraries
   - benchmark
   - cli11
-  - eigen=3.4
-  - fmt=11
+  - eigen=5
+  - fmt=12
   - gtest
   - hdf5
   # The default build links LZO, which would bring the GPL into the wheel.
@@ -36,7 +38,7 @@ dependencies:
   - openmpi=5
   - openssl
   - prometheus-cpp
-  - spdlog
+  - spdlog>=1.17
   - tomlplusplus
   - xxhash
   - zlib
@@ -45,8 +47,8 @@ dependencies:
   - python=3.13
   - numpy
   - pillow
-  # GPUs. CUDA 12.8 is the first version for sm_120; CUDA 13 drops sm_70 and needs a newer driver.
-  - cuda-version=12.8
+  # GPUs. CUDA 13 drops sm_70 and needs a newer driver.
+  - cuda-version=12.9
   - cuda-nvcc
   - cuda-cuobjdump
   - libcublas-dev

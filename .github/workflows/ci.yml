@@ -80,6 +80,7 @@ jobs:
       options: --init --shm-size 8g
     steps:
       - uses: actions/checkout@11d5960a326750d5838078e36cf38b85af677262 # v4.4.0
+      - run: tools/install-toolchain
       - run: tools/quickstart
       - run: env -u CI tools/test  # Ubuntu lacks some packages that tests need, so skips are no errors.
 

@@ -658,7 +658,7 @@ Scores Evaluator::evaluate(Generator& generator, int64_t count,
 bool Evaluator::has_train_distance() const {
   const Scores& base = impl_->base;
   if (impl_->real.is_points()) return !impl_->scoring_is_off();
-  return impl_->extractor && std::ranges::find(base.unreliable, "fd") == base.unreliable.end();
+  return impl_->extractor && !std::ranges::contains(base.unreliable, "fd");
 }
 
 Evaluator::Features Evaluator::features(Generator& generator, uint64_t seed, uint64_t iteration) {

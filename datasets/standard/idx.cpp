@@ -3,6 +3,7 @@
 
 #include <fmt/ranges.h>
 #include <algorithm>
+#include <bit>
 #include <cstring>
 #include <filesystem>
 
@@ -21,7 +22,7 @@ constexpr uint32_t kUnsignedByte = 0x08;
 uint32_t big_endian(std::span<const std::byte> bytes, size_t at) {
   uint32_t value;
   std::memcpy(&value, bytes.data() + at, sizeof value);
-  return __builtin_bswap32(value);
+  return std::byteswap(value);
 }
 
 size_t header_bytes(size_t dimensions) { return 4 + 4 * dimensions; }
@@ -212,7 +213,7 @@ RawSource read_idx(const fs::path& path, const ReadOptions& options) {
   if (test.empty()) test = idx_image_files(path, "test");
   if (train.empty()) {
     train = idx_image_files(path, "images");
-    std::erase_if(train, [&](const fs::path& file) { return std::ranges::find(test, file) != test.end(); });
+    std::erase_if(train, [&](const fs::path& file) { return std::ranges::contains(test, file); });
   }
   if (train.empty())
     fail(ErrorCode::kData,

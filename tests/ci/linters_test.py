@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """tools/dev/check-tidy and check-python find the faults in all new code, and leave old lines alone.
 
-    linters_test.py [TEST...]     needs git, clang-tidy-19, ruff and mypy on the PATH, and so runs in .ci/run and not in tools/test
+    linters_test.py [TEST...]     needs git, clang-tidy-22, ruff and mypy on the PATH, and so runs in .ci/run and not in tools/test
 """
 import json
 import shutil
@@ -65,7 +65,7 @@ class TidyTest(Project):
         unity.parent.mkdir(parents=True, exist_ok=True)
         unity.write_text("".join(f'#include "{source}"\n' for source in self.root.glob("engine/*.cpp")))
         outputs = {unity: "engine.o", **{test: "tests/test.o" for test in self.root.glob("tests/*.cpp")}}
-        entries = [{"directory": f"{self.root}/build", "file": str(file), "command": f"g++ -std=c++20 -o {output} -c {file}"}
+        entries = [{"directory": f"{self.root}/build", "file": str(file), "command": f"g++ -std=c++23 -o {output} -c {file}"}
                    for file, output in outputs.items()]
         (self.root / "build/compile_commands.json").write_text(json.dumps(entries))
         return self.check(code, "check-tidy", "build", "--new", "build/passed", *flags)

@@ -9,7 +9,7 @@ mkdir -p tools/dev/lib
 cp "$root/tools/dev/bundle" tools/dev
 cp "$root/CMakePresets.json" .
 echo 'install_packages() { :; }' >tools/dev/lib/setup.sh
-printf 'cmake_minimum_required(VERSION 3.22)\nproject(agon VERSION 1 LANGUAGES NONE)\n' >CMakeLists.txt
+printf 'cmake_minimum_required(VERSION 4.4)\nproject(agon VERSION 1 LANGUAGES NONE)\n' >CMakeLists.txt
 
 cmake --preset default -DAGON_CUDA_ARCHITECTURES=75 -DAGON_CPU_LEVELS=baseline >/dev/null 2>&1
 cp build/CMakeCache.txt before

@@ -1,5 +1,5 @@
 # Tests tools/dev/cmake/nvidia.cmake on imitations of toolkits, wheels and nvidia-smi. Run with cmake -P.
-cmake_minimum_required(VERSION 3.22)
+cmake_minimum_required(VERSION 4.4)
 include(${CMAKE_CURRENT_LIST_DIR}/../../tools/dev/cmake/nvidia.cmake)
 set(root ${CMAKE_BINARY_DIR}/nvidia_test)
 set(CMAKE_BINARY_DIR ${root})

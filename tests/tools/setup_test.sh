@@ -17,7 +17,7 @@ cat >train <<END
 set -euo pipefail
 source '$sources/tools/dev/lib/setup.sh'
 install_packages() { :; }
-export AGON_CONDA=\${AGON_CONDA:-0}
+export AGON_CONDA=\${AGON_CONDA-0}
 set_up_dependencies
 build_preset default
 echo "trained on \$2"
@@ -33,8 +33,9 @@ cat >../bin/micromamba <<END
 prefix=\$5
 mkdir -p "\$prefix/bin" "\$prefix/include" "\$prefix/etc/conda/activate.d"
 touch "\$prefix/include/dnnl.hpp"
+ln -s '$(command -v cmake)' "\$prefix/bin/"
 printf '#!/bin/sh\nexec "%s" "\$@"\n' '$compiler' | install /dev/stdin "\$prefix/bin/x86_64-conda-linux-gnu-g++"
-echo "GXX='\$prefix/bin/x86_64-conda-linux-gnu-g++'" >"\$prefix/etc/conda/activate.d/gxx.sh"
+echo "export CXX=/host/compiler/of/nvcc" >"\$prefix/etc/conda/activate.d/gxx.sh"
 END
 printf '#!/bin/sh\nexec "$@"\n' >../bin/sudo
 chmod +x train ../bin/*
@@ -46,7 +47,7 @@ expect() { grep -qF -- "$1" output || { cat output; echo "expected the output ab
 
 # fails_with LINE ERROR: builds a project with this line of CMake, which must fail with this first error.
 fails_with() {
-  printf 'cmake_minimum_required(VERSION 3.22)\nproject(tiny CXX)\n%s\n' "$1" >CMakeLists.txt
+  printf 'cmake_minimum_required(VERSION 4.4)\nproject(tiny CXX)\n%s\n' "$1" >CMakeLists.txt
   if ./train --data 'my images' >/dev/null 2>output; then echo "expected a failure of: $1"; exit 1; fi
   expect "$2"
   expect "$PWD/build/build.log"
@@ -83,6 +84,34 @@ fails_with 'add_executable(tiny errors.cpp)' first_fault
 if grep /removed/nvcc build/CMakeCache.txt; then exit 1; fi
 if grep second_fault output; then exit 1; fi
 [ "$(uname -m)" != x86_64 ] || follow_advice
+
+# agon refuses an old compiler. A build that it has configured moves to conda-forge, as one does with an old CMake.
+mkdir ../old-gcc ../old-cmake
+install /dev/stdin ../old-gcc/c++ <<END
+#!/bin/sh
+[ "\$1" != -dumpversion ] || { echo 14.2.0; exit; }
+exec '$compiler' -w -U__GNUC__ -D__GNUC__=14 "\$@"
+END
+printf '#!/bin/sh\n[ "$1" != --version ] || { echo cmake version 3.31.6; exit; }\nexec "%s" "$@"\n' "$(command -v cmake)" |
+  install /dev/stdin ../old-cmake/cmake
+if "$compiler" --version | grep -q 'Free Software'; then
+  if CXX=$scratch/old-gcc/c++ cmake -S "$sources" -B ../refused >output 2>&1; then exit 1; fi
+  expect 'expected GCC 16 or newer'
+fi
+for old in old-gcc old-cmake; do
+  rm -rf build
+  PATH=$scratch/$old:$PATH cmake --preset default >output
+  AGON_CONDA='' PATH=$scratch/$old:$PATH ./train --data 'my images' >output 2>&1 || true
+  expect 'found no GCC 16 and CMake 4.4'
+  [ "$(uname -m)" != x86_64 ] || { expect 'trained on my images'; grep -q '^CMAKE_CXX_COMPILER:.*-conda-' build/CMakeCache.txt; }
+done
+
+# After an upgrade of the compiler, a build forgets the old one.
+rm -rf build
+CXX=$scratch/old-gcc/c++ cmake --preset default >output
+CXX=$compiler ./train --data 'my images' >output 2>&1 || true
+expect 'trained on my images'
+if grep old-gcc build/CMakeCache.txt; then exit 1; fi
 
 "$sources/tools/quickstart" --minute 5 >output 2>&1 && exit 1
 expect 'expected a flag of agon train, got --minute'

@@ -6,8 +6,7 @@ set(CMAKE_LIBRARY_OUTPUT_DIRECTORY ${folder}/lib)
 list(APPEND CMAKE_INSTALL_RPATH $ORIGIN/../../lib)
 add_link_options(-fsanitize=thread -Wl,-Bsymbolic-functions)  # each library calls its own copies of inline functions
 set(instrument -fsanitize=thread -g1)
-# GCC 12's runtime cannot start if addresses have more than 28 random bits, so setarch turns the randomization off.
-set(run setarch -R timeout 600 env)
+set(run timeout 600 env)
 
 add_executable(stream_tsan ../kernels/stream_test.cpp ${PROJECT_SOURCE_DIR}/kernels/cpu/stream.cpp)
 target_include_directories(stream_tsan PRIVATE ${PROJECT_SOURCE_DIR})
@@ -31,6 +30,7 @@ if(TARGET agon_grpc)
     get_target_property(value agon_grpc ${property})
     set_property(TARGET coordinator_tsan agon_grpc_tsan PROPERTY ${property} ${value})
   endforeach()
+  target_compile_options(agon_grpc_tsan PRIVATE -Wno-cpp)  # as for agon_grpc
   target_link_libraries(agon_grpc_tsan PRIVATE coordinator_tsan)
 
   add_executable(communicator_tsan "$<FILTER:$<TARGET_OBJECTS:communicator_test>,INCLUDE,communicator_test[.]cpp>")

@@ -1,7 +1,7 @@
 # Programs of one's own, and an algorithm, a layer and a term of one's own, on top of an installed agon:
 #   cmake --install build --prefix ~/agon
 #   cmake -S tools/examples -B my-build -DCMAKE_PREFIX_PATH=~/agon && cmake --build my-build
-cmake_minimum_required(VERSION 3.22)
+cmake_minimum_required(VERSION 4.4)
 project(agon_examples LANGUAGES CXX)
 if(NOT CMAKE_BUILD_TYPE)
   set(CMAKE_BUILD_TYPE Release)

@@ -84,7 +84,7 @@ void describe_layer(const std::string& name) {
         print_stdout("  related  {} = {}: {}\n", other, run_option(other).value, run_option(other).description);
       print_stdout("  PyTorch  {}\n", value.torch);
     }
-  if (std::ranges::find(names, name) == names.end())
+  if (!std::ranges::contains(names, name))
     fail(ErrorCode::kUsage, "unknown layer, loss, penalty, optimizer or schedule \"{}\"; did you mean \"{}\"?", name,
          nearest(name, names));
 }

@@ -227,7 +227,7 @@ std::pair<Sweep, std::vector<json>> as_sweep(const std::vector<ComparedRun>& com
 
   std::vector<std::string> others;
   for (const auto& [key, row] : differing)
-    if (affects_results(key) && std::ranges::find(keys, key) == keys.end()) others.push_back(key);
+    if (affects_results(key) && !std::ranges::contains(keys, key)) others.push_back(key);
   const std::string about = others.empty() ? "" : fmt::format("The runs also differ in {}.", format_list(others));
   Sweep sweep{.name = "Runs compared", .origin = {}, .about = about, .runs = {}, .x = {}, .score = {}};
   std::vector<json> summaries;

@@ -65,7 +65,7 @@ Sweep open_sweep(const std::string& name, const std::vector<std::string>& sets) 
 
 void check_run_names(const Sweep& sweep, const std::vector<std::string>& names) {
   for (const std::string& name : names)
-    if (std::ranges::find(sweep.runs, name, &SweepRun::name) == sweep.runs.end())
+    if (!std::ranges::contains(sweep.runs, name, &SweepRun::name))
       fail(ErrorCode::kUsage, "{} has no run {}; --plan lists them", sweep.origin, name);
 }
 

@@ -132,7 +132,7 @@ void read_plot(const json& file, const std::string& origin, Sweep& sweep) {
   std::vector<std::string> scores;
   for (const ScoreKind& score : kScores) scores.emplace_back(score.key);
   scores.insert(scores.end(), kCosts.begin(), kCosts.end());
-  if (std::ranges::find(scores, sweep.score) == scores.end())
+  if (!std::ranges::contains(scores, sweep.score))
     fail(ErrorCode::kUsage, "unknown plot.score {} in {}; did you mean \"{}\"?", sweep.score, origin,
          nearest(sweep.score, scores));
   const json below = file["plot"].value("fails_below", json(0.0));

@@ -65,8 +65,7 @@ const json* x_of(const SweepPoint& point, const std::string& x) {
 std::vector<std::string> lines_of(const Sweep& sweep, const std::vector<SweepPoint>& points) {
   std::vector<std::string> names;
   for (const SweepPoint& point : points)
-    if (const std::string line = line_of(point, sweep.x); std::ranges::find(names, line) == names.end())
-      names.push_back(line);
+    if (const std::string line = line_of(point, sweep.x); !std::ranges::contains(names, line)) names.push_back(line);
   return names;
 }
 

@@ -11,7 +11,7 @@ if(GRPC_INCLUDE_DIR AND GRPCPP_LIBRARY AND GRPC_LIBRARY AND GPR_LIBRARY AND TARG
   target_link_libraries(agon_grpc PRIVATE agon_wire)
   set_target_properties(agon_grpc PROPERTIES UNITY_BUILD ${AGON_UNITY} UNITY_BUILD_BATCH_SIZE 0)  # gRPC's headers cost more than our code
   target_compile_definitions(agon_grpc PRIVATE AGON_PLUGIN_ABI="${AGON_PLUGIN_ABI}")
-  target_compile_options(agon_grpc PRIVATE ${AGON_COLD})
+  target_compile_options(agon_grpc PRIVATE ${AGON_COLD} -Wno-cpp)  # Debian's Abseil includes the obsolete <ciso646>
   target_link_libraries(agon_grpc PRIVATE OpenSSL::SSL)
   file(STRINGS ${GRPC_INCLUDE_DIR}/grpcpp/version_info.h with_abseil REGEX "VERSION_MINOR (6[5-9]|[7-9][0-9]|[0-9][0-9][0-9])")
   if(with_abseil)  # from 1.65 on

@@ -27,6 +27,7 @@ user_command=tools/quickstart
 # Shares ccache between build folders, and between checkouts in different folders. Runs in the repository's root. The other
 # settings are needed for precompiled headers.
 use_ccache() {
+  export CXX=${CXX:-g++}  # ccache does not recognize GCC by the name c++, and would reuse nothing that has a precompiled header
   export CMAKE_CXX_COMPILER_LAUNCHER=ccache CMAKE_CUDA_COMPILER_LAUNCHER=ccache CXXFLAGS=${CXXFLAGS:+$CXXFLAGS }-fpch-preprocess
   export CCACHE_BASEDIR=$PWD CCACHE_NOHASHDIR=yes
   export CCACHE_SLOPPINESS=pch_defines,time_macros,include_file_mtime,include_file_ctime,locale
@@ -35,7 +36,8 @@ use_ccache() {
 # Prints the packages of a group; add new dependencies here and to environment.yml.
 packages_of() {
   case "$1" in
-    build) echo cmake ninja-build g++ libdnnl-dev libeigen3-dev libcli11-dev libtomlplusplus-dev nlohmann-json3-dev \
+    compiler) echo g++ ca-certificates ;;  # for the headers of the C library, and as the host compiler of nvcc
+    build) echo ninja-build g++ libdnnl-dev libeigen3-dev libcli11-dev libtomlplusplus-dev nlohmann-json3-dev \
       libfmt-dev libspdlog-dev zlib1g-dev libjpeg-dev libpng-dev libarchive-dev libxxhash-dev libsodium-dev \
       libutf8proc-dev libstb-dev libtiff-dev libwebp-dev libgdcm-dev libnifti2-dev libniftiio-dev libhdf5-dev \
       libbenchmark-dev libopenmpi-dev openmpi-bin libgrpc++-dev libprotobuf-dev protobuf-compiler libssl-dev openssl \
@@ -51,9 +53,9 @@ packages_of() {
     deploy) echo podman crun netavark aardvark-dns catatonit iptables iproute2 procps docker-compose systemd systemd-container ;;
     ccache | debootstrap | gcovr | prometheus) echo "$1" ;;
     pip) echo python3-pip ;;
-    tidy) echo git clang-tidy-19 ;;
-    clang) echo clang libomp-dev ;;
-    fuzz) echo clang libclang-rt-dev libomp-dev ;;
+    tidy) echo git clang-tidy-22 ;;
+    clang) echo clang-22 libomp-22-dev ;;
+    fuzz) echo clang-22 libclang-rt-22-dev libomp-22-dev ;;
     arm) echo g++-aarch64-linux-gnu qemu-user ;;
     arm_libraries) echo libdnnl-dev libeigen3-dev libcli11-dev libtomlplusplus-dev nlohmann-json3-dev libfmt-dev libspdlog-dev \
       zlib1g-dev libjpeg-dev libpng-dev libarchive-dev libxxhash-dev libutf8proc-dev libbenchmark-dev libgtest-dev ;;  # of the core
@@ -178,31 +180,49 @@ create_conda_environment() {
   fi
 }
 
+# conda_packages PREFIX SPEC...: creates an environment with these packages from conda-forge, unless it has them.
+conda_packages() {
+  [ "${*:2}" != "$(cat "$1/agon-specs" 2>/dev/null)" ] || return 0
+  echo "setup: installing ${*:2} into $1"
+  rm -rf "$1"
+  mkdir -p "$(dirname "$1")"
+  { printf 'channels: [conda-forge, nodefaults]\ndependencies:\n'; printf '  - %s\n' "${@:2}"; } >"$1.yml"
+  create_conda_environment "$1.yml" "$1" && echo "${*:2}" >"$1/agon-specs"
+}
+
 # conda_python VERSION PACKAGE...: prints the path of a Python from conda-forge with these packages from PyPI. Creates its
 # environment in the cache folder first if it is missing or lacks them.
 conda_python() {
   local prefix=$agon_cache/python-$1
   if [[ $(cat "$prefix/installed" 2>/dev/null) != "$*"* ]]; then
-    echo "setup: installing Python $* into $prefix"
     rm -rf "$prefix"
-    mkdir -p "$agon_cache"
-    printf 'channels: [conda-forge, nodefaults]\ndependencies: [python=%s, pip]\n' "$1" >"$prefix.yml"
-    create_conda_environment "$prefix.yml" "$prefix" || return
+    conda_packages "$prefix" "python=$1" pip || return
     [ $# -eq 1 ] || "$prefix/bin/python" -m pip install --quiet --root-user-action ignore "${@:2}" || return
     echo "$*" >"$prefix/installed"
   fi >&2
   echo "$prefix/bin/python"
 }
 
-is_conda_build() { grep -qs '^CMAKE_CXX_COMPILER:.*-conda-' build/CMakeCache.txt; }
-is_conda_active() { [[ ${CXX:-} == *-conda-* && -e ${CONDA_PREFIX:-}/include/dnnl.hpp ]]; }
+# GCC 16 needs an environment of its own, because the packages of nvcc refuse to share one with it. The sysroot sets the
+# oldest glibc that the programs run on.
+conda_gcc=(gxx_impl_linux-64=16 sysroot_linux-64=2.28)
 
-# Activates the environment of environment.yml in the cache folder. Creates it first if it is missing or outdated.
+is_current_compiler() { [ "$("$1" -dumpversion 2>/dev/null | cut -d. -f1)" -ge 16 ] 2>/dev/null; }
+has_current_cmake() { printf '%s\n' 4.4 "$(cmake --version 2>/dev/null | sed -n 's/^cmake version //p')" | sort -CV; }
+
+# Succeeds if the compiler and CMake are new enough for CMakeLists.txt.
+has_toolchain() { is_current_compiler "${CXX:-c++}" && has_current_cmake; }
+
+is_conda_build() { grep -qs '^CMAKE_CXX_COMPILER:.*-conda-' build/CMakeCache.txt; }
+is_conda_active() { [[ ${CXX:-} == *-conda-* && -e ${CONDA_PREFIX:-}/include/dnnl.hpp ]] && has_toolchain; }
+
+# Activates the environment of environment.yml in the cache folder, with GCC 16. Creates it first if it is missing or
+# outdated.
 activate_conda() {
   local prefix=$agon_cache/conda specs script options=$-
   if [ "$(uname -m)" != x86_64 ]; then
-    echo "setup: environment.yml is for x86-64, but this machine is $(uname -m); use Debian 12, Ubuntu 24.04 or newer with sudo," \
-      "or install the libraries of environment.yml yourself and set AGON_CONDA=0" >&2
+    echo "setup: environment.yml is for x86-64, but this machine is $(uname -m); install GCC 16 and CMake 4.4, and either use" \
+      "Debian 12, Ubuntu 24.04 or newer with sudo, or install the libraries of environment.yml yourself and set AGON_CONDA=0" >&2
     return 1
   fi
   specs=$(grep -v '^ *#' environment.yml)
@@ -216,17 +236,20 @@ activate_conda() {
     }
     echo "$specs" >"$prefix/agon-specs"
   fi
+  conda_packages "$agon_cache/gcc" "${conda_gcc[@]}" || return
   export CONDA_PREFIX=$prefix PATH=$prefix/bin:$PATH
   unset CUDACXX CUDAHOSTCXX CUDA_HOME CUDA_PATH  # they name the system's
   set +u  # the packages' scripts read unset variables
   # shellcheck source=/dev/null
   for script in "$prefix"/etc/conda/activate.d/*.sh; do source "$script" >/dev/null; done
-  export CXX=$GXX  # ccache does not recognize GCC by the name c++, and would reuse nothing that has a precompiled header
+  # CMakeLists.txt takes the libraries from the environment that has the compiler.
+  export CXX=$prefix/bin/x86_64-conda-linux-gnu-g++-16
+  [ -e "$CXX" ] || ln -sf "$agon_cache/gcc/bin/x86_64-conda-linux-gnu-g++" "$CXX"
   [[ $options != *u* ]] || set -u
 }
 
 # Succeeds if the dependencies should come from conda-forge: if AGON_CONDA is 1, or if it is unset and conda is already
-# in use, or the system's packages are too old or cannot be installed.
+# in use, or the system's compiler, CMake or packages are too old, or those cannot be installed.
 needs_conda() {
   case "${AGON_CONDA:-}" in
     1) return 0 ;;
@@ -234,6 +257,10 @@ needs_conda() {
     ?*) echo "setup: expected 0 or 1 as AGON_CONDA, got $AGON_CONDA" >&2; exit 2 ;;
   esac
   if is_conda_active || is_conda_build; then return 0; fi
+  if ! has_toolchain; then
+    echo "setup: found no GCC 16 and CMake 4.4, so the compiler and the libraries come from conda-forge; see docs/how-to/install.md"
+    return 0
+  fi
   [ ! -e build/build.ninja ] || return 1
   local glibc package
   glibc=$(getconf GNU_LIBC_VERSION)
@@ -286,12 +313,13 @@ run_cmake() {
   return 1
 }
 
-# Succeeds if CMake's cache is from before the sources were moved, or names a compiler that has been removed, as by an
-# upgrade of the CUDA toolkit.
+# Succeeds if CMake's cache is from before the sources were moved, or names a compiler that is too old or has been
+# removed, as by an upgrade of the CUDA toolkit.
 is_cache_outdated() {
   local compiler
   [ -e build/CMakeCache.txt ] || return 1
   [ "$(sed -n 's/^CMAKE_HOME_DIRECTORY:INTERNAL=//p' build/CMakeCache.txt)" -ef . ] || return 0
+  is_current_compiler "$(sed -n 's/^CMAKE_CXX_COMPILER:[A-Z]*=//p' build/CMakeCache.txt)" || return 0
   while read -r compiler; do
     [ -x "$compiler" ] || return 0
   done < <(sed -n 's|^CMAKE_[A-Z_]*_COMPILER:[A-Z]*=/|/|p' build/CMakeCache.txt)

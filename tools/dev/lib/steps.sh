@@ -14,6 +14,7 @@ run_steps() {
     [[ " ${all[*]} " == *" $step "* ]] || { echo "expected steps out of: ${all[*]}; got $step" >&2; return 2; }
   done
   [ $# -gt 0 ] || set -- "${all[@]}"
+  has_toolchain || { tools/install-toolchain && hash -r; } || return
   install_packages ccache || return
   use_ccache
   for step; do
@@ -34,5 +35,7 @@ test_sanitized() {
   prepare_tests --preset sanitize "$@"
   cmake --preset sanitize
   cmake --build --preset sanitize
+  [[ $(tools/dev/lib/sanitized env LD_TRACE_LOADED_OBJECTS=1 build/bin/agon) == */build-sanitize/lib/libagon.so* ]] ||
+    { echo "expected build/bin/agon to load the libraries of build-sanitize" >&2; return 1; }
   run_tests tools/dev/lib/sanitized ctest --preset sanitize "$@"
 }

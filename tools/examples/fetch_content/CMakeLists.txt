@@ -1,6 +1,6 @@
 # Builds own_loop together with the engine, without an installed agon:
 #   cmake -S tools/examples/fetch_content -B my-build && cmake --build my-build
-cmake_minimum_required(VERSION 3.22)
+cmake_minimum_required(VERSION 4.4)
 project(own_loop LANGUAGES CXX)
 if(NOT CMAKE_BUILD_TYPE)
   set(CMAKE_BUILD_TYPE Release)
