@@ -3,6 +3,7 @@
 #include <fmt/ranges.h>
 
 #include <charconv>
+#include <climits>
 #include <nlohmann/json.hpp>
 #include <set>
 

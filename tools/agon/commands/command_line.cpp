@@ -65,6 +65,7 @@ std::vector<std::string> command_names(const CLI::App& app) {
 const CLI::App& chosen_command(const CLI::App& app, std::string& path) {
   const auto chosen = app.get_subcommands();
   path += (path.empty() ? "" : " ") + app.get_name();
+  // NOLINTNEXTLINE(bugprone-return-const-ref-from-parameter): no App is a temporary
   return chosen.empty() ? app : chosen_command(*chosen.front(), path);
 }
 
