@@ -95,7 +95,7 @@ END
 printf '#!/bin/sh\n[ "$1" != --version ] || { echo cmake version 3.31.6; exit; }\nexec "%s" "$@"\n' "$(command -v cmake)" |
   install /dev/stdin ../old-cmake/cmake
 if "$compiler" --version | grep -q 'Free Software'; then
-  if CXX=$scratch/old-gcc/c++ cmake -S "$sources" -B ../refused >output 2>&1; then exit 1; fi
+  if CXX=$scratch/old-gcc/c++ cmake -G Ninja -S "$sources" -B ../refused >output 2>&1; then exit 1; fi
   expect 'expected GCC 16 or newer'
 fi
 for old in old-gcc old-cmake; do
