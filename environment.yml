@@ -6,6 +6,7 @@ channels:
   - nodefaults
 dependencies:
   # Toolchain. This GCC is the newest that nvcc accepts as its host compiler; the runtime libraries are those of GCC 16.
+  # The sysroot sets the oldest glibc that the programs run on.
   - gxx_linux-64=14
   - libstdcxx>=16
   - libgomp>=16

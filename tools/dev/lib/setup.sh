@@ -203,9 +203,8 @@ conda_python() {
   echo "$prefix/bin/python"
 }
 
-# GCC 16 needs an environment of its own, because the packages of nvcc refuse to share one with it. The sysroot sets the
-# oldest glibc that the programs run on.
-conda_gcc=(gxx_impl_linux-64=16 sysroot_linux-64=2.28)
+# GCC 16 needs an environment of its own, because the packages of nvcc refuse to share one with it.
+conda_gcc=gxx_impl_linux-64=16
 
 is_current_compiler() { [ "$("$1" -dumpversion 2>/dev/null | cut -d. -f1)" -ge 16 ] 2>/dev/null; }
 has_current_cmake() { printf '%s\n' 4.4 "$(cmake --version 2>/dev/null | sed -n 's/^cmake version //p')" | sort -CV; }
@@ -236,15 +235,17 @@ activate_conda() {
     }
     echo "$specs" >"$prefix/agon-specs"
   fi
-  conda_packages "$agon_cache/gcc" "${conda_gcc[@]}" || return
+  conda_packages "$agon_cache/gcc" "$conda_gcc" || return
   export CONDA_PREFIX=$prefix PATH=$prefix/bin:$PATH
   unset CUDACXX CUDAHOSTCXX CUDA_HOME CUDA_PATH  # they name the system's
   set +u  # the packages' scripts read unset variables
   # shellcheck source=/dev/null
   for script in "$prefix"/etc/conda/activate.d/*.sh; do source "$script" >/dev/null; done
-  # CMakeLists.txt takes the libraries from the environment that has the compiler.
+  # CMakeLists.txt takes the libraries from the environment that has the compiler. The sysroot must be that of nvcc's
+  # host compiler, whose folders CMake passes to the linker.
   export CXX=$prefix/bin/x86_64-conda-linux-gnu-g++-16
-  [ -e "$CXX" ] || ln -sf "$agon_cache/gcc/bin/x86_64-conda-linux-gnu-g++" "$CXX"
+  [ -e "$CXX" ] || printf '#!/usr/bin/env bash\nexec %q --sysroot=%q "$@"\n' "$agon_cache/gcc/bin/x86_64-conda-linux-gnu-g++" \
+    "$prefix/x86_64-conda-linux-gnu/sysroot" | install /dev/stdin "$CXX"
   [[ $options != *u* ]] || set -u
 }
 
