@@ -34,7 +34,7 @@ prefix=\$5
 mkdir -p "\$prefix/bin" "\$prefix/include" "\$prefix/etc/conda/activate.d"
 touch "\$prefix/include/dnnl.hpp"
 ln -s '$(command -v cmake)' "\$prefix/bin/"
-printf '#!/bin/sh\nexec "%s" "\$@"\n' '$compiler' | install /dev/stdin "\$prefix/bin/x86_64-conda-linux-gnu-g++"
+printf '#!/bin/sh\nshift  # past --sysroot\nexec "%s" "\$@"\n' '$compiler' | install /dev/stdin "\$prefix/bin/x86_64-conda-linux-gnu-g++"
 echo "export CXX=/host/compiler/of/nvcc" >"\$prefix/etc/conda/activate.d/gxx.sh"
 END
 printf '#!/bin/sh\nexec "$@"\n' >../bin/sudo
