@@ -157,7 +157,7 @@ unpack_packages() (
   mkdir -p {lists,archives}/partial files/usr/lib && ln -s usr/lib files/lib && touch status || return
   local file apt=(apt-get -qq -o "APT::Architecture=$2" -o "APT::Architectures=$2" -o "APT::Sandbox::User=$(id -un)"
     -o "Dir::State=$stage" -o "Dir::State::status=$stage/status" -o "Dir::Cache=$stage")
-  "${apt[@]}" update >/dev/null 2>&1
+  "${apt[@]}" update >/dev/null || true  # The source that fails may not be needed.
   "${apt[@]}" install --download-only --no-install-recommends "${@:3}" || return
   for file in archives/*.deb; do
     dpkg-deb --fsys-tarfile "$file" | tar -x --keep-directory-symlink -C files || return
