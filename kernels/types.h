@@ -7,9 +7,10 @@ namespace agon {
 
 /// Selects how GEMMs and convolutions round their operands. Accumulation and all other operations use fp32.
 enum class Precision {
-  kFp32,  ///< no rounding
-  kTf32,  ///< 10 mantissa bits on tensor cores; fp32 elsewhere
-  kBf16,  ///< bfloat16, round to nearest even, on the CPU; tf32 on a GPU
+  kFp32,     ///< no rounding
+  kTf32,     ///< 10 mantissa bits on tensor cores; fp32 elsewhere
+  kBf16,     ///< bfloat16, round to nearest even, on the CPU; tf32 on a GPU
+  kDefault,  ///< in ModelOptions: that of the World, which a Program takes from run.precision
 };
 
 /// Identifies a sequence of counter-based random numbers. Each number is a pure function of (seed, stream, worker,

@@ -77,6 +77,7 @@ TrainContext::TrainContext(const Settings& settings, const DataShape& data,
   if (data.workers.empty()) check_batches(gan_);  // sites may be tiny
   world_ = std::make_unique<World>(device_, gan_.seed, processes,
                                    placement_of(settings, gan_.workers, processes->size()), gan_.links);
+  world_->loop().precision = gan_.precision;
 }
 
 TrainContext::TrainContext(const Settings& settings, const DataSource& data,

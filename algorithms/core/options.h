@@ -82,9 +82,9 @@ struct RunConfig {
         "Device to train on: auto, cpu, cuda or cuda:K; with cuda, each process on a machine takes a GPU of its own.");
     Choice<Precision> precision =
         keys.choice("run.precision", "fp32", detail::kPrecisionChoices,
-                    "Precision of the matrix multiplications in dense and convolution "
-                    "layers. tf32 means fp32 except on GPUs from compute capability 8.0, where automatic settings "
-                    "choose it; bf16 is for CPUs and means tf32 on GPUs.");
+                    "Precision of the matrix multiplications in dense and convolution layers. tf32 means fp32 except "
+                    "on GPUs from compute capability 8.0, where automatic settings choose it, and it is the default of "
+                    "your own programs; bf16 is for CPUs and means tf32 on GPUs.");
     int64_t threads = keys.integer("run.threads", 0, {0, 4096},
                                    "Number of CPU threads; 0 uses all cores. Results do not depend on it.");
     nlohmann::json plugins = keys.list(

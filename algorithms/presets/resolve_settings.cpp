@@ -32,7 +32,7 @@ Settings common_settings() {
 bool is_for_built_in_gans(const std::string& key) {
   if (key.ends_with(".init_from")) return false;
   for (const char* start : {"gan.", "generator.", "discriminator.", "teacher.", "eval.", "run.tflop", "run.recipe",
-                            "run.precision", "run.evaluate_every", "algorithm.local_steps"})
+                            "run.evaluate_every", "algorithm.local_steps"})
     if (key.starts_with(start)) return true;
   return false;
 }
@@ -90,6 +90,7 @@ void apply_deadline(Settings& settings, const Settings& base) {
 /// Returns the defaults of all keys of `algorithm`.
 Settings default_settings(const AlgorithmKind& algorithm) {
   Settings settings = common_settings();
+  if (algorithm.is_program) settings.declare({{"run.precision", to_toml("tf32")}});
   settings.declare(algorithm.options);
   if (algorithm.is_program) {
     withdraw_keys(settings, algorithm);

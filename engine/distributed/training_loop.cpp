@@ -440,6 +440,7 @@ Model TrainingLoop::add_model(std::shared_ptr<const Network> network, ModelOptio
   const std::string layers = network->fingerprint() + network->layer_list();
   check_layers_once(network, layers);
   check_options_apply(options.optimizer, network->name());
+  if (options.precision == Precision::kDefault) options.precision = precision;
 
   // Declare the model with 32-bit hashes of its layers and options, by which ranks and checkpoints are compared.
   register_object(fmt::format("the {} on the {} ({} parameters, layers {:08x})", network->name(),

@@ -60,7 +60,8 @@ struct TrainingLoop {
   std::string state_version() const;
 
   World& world;
-  bool is_own = false;  ///< true if the user's code runs the training loop, false if a Trainer does
+  bool is_own = false;                     ///< true if the user's code runs the training loop, false if a Trainer does
+  Precision precision = Precision::kFp32;  ///< of the models that state none
   /// Says which code of a Program is running. Its constructor declares all state, and is not collective, because a
   /// site that rejoins runs it alone.
   enum class ProgramCode { kNone, kConstructor, kMethod } program_code = ProgramCode::kNone;

@@ -56,6 +56,7 @@ World::World(std::shared_ptr<Device> device, int64_t workers, uint64_t seed, con
          options.transport, options.timeout, options.stall_timeout);
   processes_->enable_fault_tolerance(options.timeout);  // A failed rank then makes the others throw, and not exit.
   loop_->is_own = true;
+  loop_->precision = options.precision;
   loop_->register_object(fmt::format("a World with {} workers and the seed {}", workers, seed),
                          " and the transport " + options.transport);
   set_transport(open_transport(options.transport, device_, processes_, options.stall_timeout),

@@ -89,8 +89,9 @@ struct WorldOptions {
   std::shared_ptr<Communicator> processes = {};  ///< by default, those that mpirun or another launcher has started
   /// Selects how tensors travel: "host", "nccl", or "auto" for NCCL if every rank has its own GPU.
   std::string transport = "auto";
-  double timeout = 10;         ///< seconds without a heartbeat, after which a rank counts as failed
-  double stall_timeout = 300;  ///< seconds that NCCL may take to connect, or for one transfer
+  double timeout = 10;                     ///< seconds without a heartbeat, after which a rank counts as failed
+  double stall_timeout = 300;              ///< seconds that NCCL may take to connect, or for one transfer
+  Precision precision = Precision::kFp32;  ///< of the models whose ModelOptions state none
 };
 
 /// Refers to a tensor that lasts from one iteration to the next, and that checkpoints hold. Get one from

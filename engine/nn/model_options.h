@@ -69,9 +69,9 @@ struct ModelOptions {
   int64_t replicas = 1;   ///< R, in this process; may be 0
   bool intra_op = false;  ///< parallelize within each operation; for models that have one replica in the whole run
   /// @endcond
-  Precision precision = Precision::kFp32;  ///< of GEMMs and convolutions; weights are always stored in fp32
-  OptimizerOptions optimizer;              ///< Adam by default
-  Init init = Init::kGlorot;               ///< distribution of the initial weights
+  Precision precision = Precision::kDefault;  ///< of GEMMs and convolutions; weights are always stored in fp32
+  OptimizerOptions optimizer;                 ///< Adam by default
+  Init init = Init::kGlorot;                  ///< distribution of the initial weights
   /// @cond INTERNAL
   uint64_t seed = 0;         ///< seeds the initial weights
   uint32_t init_stream = 0;  ///< gives different networks independent initial weights

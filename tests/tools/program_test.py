@@ -47,6 +47,14 @@ class ProgramTest(SitesTest):
         self.assertEqual(planned["traffic"]["total"], summary("whole")["traffic"])
         self.assertEqual(summary("parts")["traffic"], summary("whole")["traffic"])
 
+    def test_its_models_have_the_precision_of_the_run(self):
+        self.faulty("train --out default")
+        self.assertIn('precision = "tf32"', Path("default/config.toml").read_text())
+        for precision in "fp32", "bf16":
+            self.faulty(f"train --out {precision} --set run.precision={precision}")
+        self.assertEqual(summary("fp32")["weights_hash"], summary("default")["weights_hash"], "on a CPU, tf32 is fp32")
+        self.assertNotEqual(summary("bf16")["weights_hash"], summary("default")["weights_hash"])
+
     def test_sites_fine_tune_weights_that_only_the_server_has(self):
         def served(out, flags):
             server = self.agon(f"serve --sites 1 --listen {self.address} --out {out} --iterations 1 {flags}", program="faulty_program")

@@ -60,6 +60,7 @@ BatchedModel::BatchedModel(std::shared_ptr<Device> device, std::shared_ptr<const
       options_(options),
       replicas_(options.replicas),
       capacity_(options.replicas) {
+  if (options_.precision == Precision::kDefault) options_.precision = Precision::kFp32;  // It belongs to no World.
   reserve(weights_, network_->parameters(), &Memory::weights);
   reserve(state_, network_->state(), &Memory::weights);
   if (capacity_ > 0) frozen_ = network_->frozen_on(device_);

@@ -48,6 +48,20 @@ TEST(TrainingLoop, LayersAreTextsOrTables) {
   EXPECT_MISTAKE("channels last", sequential("critic", {3, 64, 64}, {"relu"}));
 }
 
+TEST(TrainingLoop, ModelsHaveTheWorldsPrecisionUnlessTheyStateOne) {
+  constexpr float kExact = 1 + 0x1p-10f;  // bf16 rounds it to 1
+  const auto product = [](const WorldOptions& of_world, const ModelOptions& of_model) {
+    World world(open_device("cpu"), /*workers=*/1, /*seed=*/1, of_world);
+    const Model model = world.server_model(sequential("f", {}, {"linear 1 bias=false"}), of_model);
+    model.set_weights(world.full(1, {}, 1));
+    return model(world.full(1, {}, kExact)).item();
+  };
+  EXPECT_EQ(product({}, {}), kExact);
+  EXPECT_EQ(product({.precision = Precision::kBf16}, {}), 1);
+  EXPECT_EQ(product({.precision = Precision::kBf16}, {.precision = Precision::kFp32}), kExact);
+  EXPECT_EQ(product({}, {.precision = Precision::kBf16}), 1);
+}
+
 TEST(TrainingLoop, CollectivesAreDifferentiated) {
   World world(test_device(), /*workers=*/2, /*seed=*/1);
   const Model G = world.server_model(gain(), kSgd), D = world.worker_model(gain(), kSgd);
