@@ -830,17 +830,15 @@ TEST_F(AutotunerTest, TimesOnceAndCachesTheResult) {
   EXPECT_EQ(read_file(files[0].string()), text);
 }
 
-TEST_F(AutotunerTest, ReportsAlgosThatFailAndKeepsItsChoice) {
+TEST_F(AutotunerTest, CachesNothingIfNoAlgoCouldBeTimed) {
   const ScratchFolder folder;
   control().captures_succeed = false;
-  gemm_once(folder);  // no algo can be captured, so the first is used
-  const std::string path = std::filesystem::directory_iterator(folder.path())->path().string();
-  EXPECT_NE(read_file(path).find("cublas, tiles\tcublas\tcublas FAILED: a CUDA call"), std::string::npos)
-      << read_file(path);
+  gemm_once(folder);  // with the first algo
+  EXPECT_TRUE(std::filesystem::is_empty(folder.path()));
   control().captures_succeed = true;
-  const std::string before = read_file(path);
   gemm_once(folder);
-  EXPECT_EQ(read_file(path), before) << "a resumed run must compute as the first did";
+  const std::string cache = read_file(std::filesystem::directory_iterator(folder.path())->path().string());
+  EXPECT_TRUE(cache.contains(" us, tiles ")) << cache;
 }
 
 TEST_F(AutotunerTest, DropsAWrongAlgoEvenIfItIsCachedOrInTheMajority) {

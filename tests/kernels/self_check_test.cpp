@@ -5,12 +5,15 @@
 #include <cmath>
 #include <cstdlib>
 #include <random>
+#include <thread>
 
 #include "engine/engine.h"
 #include "engine/nn/graph/self_check.h"
 #include "kernels/cuda/runtime/algo_check.h"
+#include "kernels/cuda/runtime/graph.h"
 #include "kernels/runtime/forwarding_device.h"
 #include "tests/kernels/cuda_emulation/control.h"
+#include "tests/support/data_files.h"
 #include "tools/examples/own_kernel/sine.h"
 
 extern "C" cuda_emulation::Control* cuda_emulation_control();
@@ -192,6 +195,58 @@ TEST_F(AlgoCheck, AnAlgoThatCouldNotBeComparedIsNotUsed) {
   EXPECT_EQ(runs, 1);
 }
 
+TEST(Autotuner, APassingFailureDoesNotOutlastItsRun) {
+  const ScratchFolder cache;
+  setenv("AGON_CACHE", cache.path().c_str(), 1);
+  setenv("AGON_SELF_CHECK", "0", 1);
+  unsetenv("AGON_CUDA_ALGO");
+  static bool is_broken;
+  static std::string last;
+  const auto algos = [](cuda::Context& context, const ops::Gemm&) {
+    const auto fast = [&] {
+      if (is_broken && context.capturing) fail(ErrorCode::kRun, "the capture was invalidated");
+      last = "fast";
+    };
+    const auto slow = [&] {
+      cuda_emulation::enqueue(context.stream(), [] { std::this_thread::sleep_for(std::chrono::milliseconds(20)); });
+      last = "slow";
+    };
+    return std::vector<cuda::Algo>{{"fast", fast}, {"slow", slow}};
+  };
+  for (const bool broken : {true, false}) {
+    is_broken = broken;
+    cuda::Context context(0, "cuda-emulated");
+    for (int call = 0; call < 2; ++call) {
+      context.autotuner().run("shape", ops::Gemm{}, +algos, context);
+      EXPECT_EQ(last, broken ? "slow" : "fast");
+    }
+  }
+  unsetenv("AGON_SELF_CHECK");
+  unsetenv("AGON_CACHE");
+}
+
+/// Returns true if a graph is captured while another thread runs `work`.
+bool captures_beside(const std::function<void()>& work) try {
+  cuda::Context context(0, "cuda-emulated");
+  const cuda::Graph graph(context, [&] { std::jthread{work}; });
+  return true;
+} catch (const Error&) {
+  return false;
+}
+
+TEST(Capture, IsSafeBesideOtherThreads) {
+  EXPECT_TRUE(captures_beside([] {
+    const cudaLaunchConfig_t default_stream{};
+    EXPECT_EQ(cuda_emulation::enqueue_grid(default_stream, [] {}), cudaSuccess);
+  }));
+  EXPECT_TRUE(captures_beside([] {
+    cuda::Context other(0, "cuda-emulated");
+    other.scratch(256);
+    other.scratch(4096);  // frees the first workspace
+  }));
+  EXPECT_FALSE(captures_beside([] { cudaDeviceSynchronize(); })) << "as on a GPU";
+}
+
 TEST_F(AlgoCheck, StopsWithoutTheMemoryToCompare) {
   const auto error_of_gemm = [] {
     const auto device = open_device("cuda-emulated");
@@ -237,7 +292,7 @@ TEST_F(AlgoCheck, OnlyCudnnMayRound) {
   EXPECT_EQ(wrong(tf32), Names{"cudnn"});
 }
 
-enum Fault { kNone, kDefaultStream, kUncheckedDefaultStream, kUncheckedLaunch, kMissingFromReplays, kOneReplica };
+enum Fault { kNone, kDefaultStream, kUncheckedLaunch, kMissingFromReplays, kOneReplica };
 
 __global__ void sine(SineKernel kernel) {
   const int64_t i = int64_t{blockIdx.x} * blockDim.x + threadIdx.x;
@@ -254,10 +309,10 @@ struct FaultySine : SineKernel {
     cudaStreamCaptureStatus status{};
     cudaStreamIsCapturing(config.stream, &status);
     if (fault == kMissingFromReplays && status == cudaStreamCaptureStatusActive) return cudaSuccess;
-    if (fault == kDefaultStream || fault == kUncheckedDefaultStream) config.stream = nullptr;
+    if (fault == kDefaultStream) config.stream = nullptr;
     const cudaError_t error = cudaLaunchKernelEx(&config, sine, SineKernel(*this));
     (void)cudaGetLastError();  // A user's program has a CUDA runtime of its own, so agon cannot see its last error.
-    return fault == kUncheckedDefaultStream || fault == kUncheckedLaunch ? cudaSuccess : error;
+    return fault == kUncheckedLaunch ? cudaSuccess : error;
   }
   bool operator==(const FaultySine&) const = default;
 };
@@ -296,11 +351,9 @@ std::string outcome_with(Fault fault) try {
 
 #define EXPECT_CONTAINS(text, part) EXPECT_PRED_FORMAT2(testing::IsSubstring, part, text)
 
-TEST(OwnKernel, IsRightOnTheDefaultStream) {
-  const std::string expected = outcome_with(kNone);
-  ASSERT_TRUE(expected.starts_with("loss")) << expected;
-  EXPECT_EQ(outcome_with(kDefaultStream), expected);
-  EXPECT_EQ(outcome_with(kUncheckedDefaultStream), expected);
+TEST(OwnKernel, MustUseItsStream) {
+  EXPECT_TRUE(outcome_with(kNone).starts_with("loss"));
+  EXPECT_CONTAINS(outcome_with(kDefaultStream), "on the stream that it is given");
 }
 
 TEST(OwnKernel, FaultsAreErrors) {

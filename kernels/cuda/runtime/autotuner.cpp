@@ -61,6 +61,11 @@ std::string names_of(const std::vector<Algo>& algos) {
   return names;
 }
 
+/// Returns the key of a choice among `algos`.
+std::string cache_key(const std::string& shape, const std::vector<Algo>& algos) {
+  return shape + " by " + names_of(algos);
+}
+
 std::string reasons_text(const std::map<std::string, std::string>& reasons) {
   std::string text;
   for (const auto& [name, reason] : reasons) text += fmt::format("{}{}: {}", text.empty() ? "" : "; ", name, reason);
@@ -95,33 +100,43 @@ void Autotuner::read() {
       known_.emplace(line.substr(0, tab), line.substr(tab + 1, line.find('\t', tab + 1) - tab - 1));  // the first wins
 }
 
-void Autotuner::autotune(const std::string& shape, const std::vector<Algo>& algos, Context& context) {
+void Autotuner::autotune(const std::string& shape, std::vector<Algo>& algos, Context& context) {
   constexpr float kDefaultAdvantage = 0.9f;  // Another algorithm must be 10% faster to replace the first, the default.
-  const Algo* best = &algos.front();
+  std::vector<Algo> timed;
+  std::vector<std::string> times;
+  std::map<std::string, std::string> failures;
+  std::string best;
   float shortest = std::numeric_limits<float>::infinity();
-  std::vector<std::string> results;
-  for (const Algo& algo : algos) {
-    try {
+  for (const Algo& algo : algos) try {
       const float time = time_of(algo, context);
-      results.push_back(fmt::format("{} {:.1f} us", algo.name, 1000 * time));
+      times.push_back(fmt::format("{} {:.1f} us", algo.name, 1000 * time));
       if (time < shortest) {
-        best = &algo;
-        shortest = &algo == &algos.front() ? time * kDefaultAdvantage : time;
+        best = algo.name;
+        shortest = timed.empty() ? time * kDefaultAdvantage : time;
       }
+      timed.push_back(algo);
     } catch (const Error& error) {
       check(cudaStreamSynchronize(context.stream()), "autotuning");  // throws again if the GPU was lost
-      results.push_back(fmt::format("{} FAILED: {}", algo.name, error.what()));
+      failures[algo.name] = error.what();
       warn_of_failure(algo.name, shape, error.what());
     }
+  // A failure may pass, so the file gets only a choice among those that were timed, which a later run without the
+  // failure does not look up.
+  if (timed.empty()) {
+    known_.emplace(cache_key(shape, algos), algos.front().name);
+    return;
   }
-  if (!path_.empty()) {
+  algos = std::move(timed);
+  rejected_[shape].merge(failures);
+  const std::string key = cache_key(shape, algos);
+  if (!path_.empty() && !known_.contains(key)) {
     std::error_code error;
     fs::create_directories(fs::path(path_).parent_path(), error);
     // If this fails, the next run times again.
-    std::ofstream(path_, std::ios::app) << fmt::format("{}\t{}\t{}\n", shape, best->name, fmt::join(results, ", "));
+    std::ofstream(path_, std::ios::app) << fmt::format("{}\t{}\t{}\n", key, best, fmt::join(times, ", "));
     read();  // another process may have written first, and later runs will use its choice
   }
-  known_.emplace(shape, best->name);
+  known_.emplace(key, best);
 }
 
 void Autotuner::reject(const std::string& shape, const RejectedAlgos& rejected) {
@@ -174,9 +189,8 @@ void Autotuner::run(const std::string& shape, const Op& op, std::vector<Algo> (*
   // Run the fastest algorithm, after timing them if the shape is new. Without a timing, run the default.
   bool may_autotune = !context.capturing;
   if constexpr (requires { op.accumulate; }) may_autotune &= !op.accumulate;  // Timing would accumulate repeatedly.
-  const std::string choice = shape + " by " + names_of(algos);  // the candidates are part of the cache key
-  if (may_autotune && !known_.contains(choice)) autotune(choice, algos, context);
-  const auto known = known_.find(choice);
+  if (may_autotune && !known_.contains(cache_key(shape, algos))) autotune(shape, algos, context);
+  const auto known = known_.find(cache_key(shape, algos));
   const auto algo = known == known_.end() ? algos.begin() : named(known->second);
   (algo == algos.end() ? algos.begin() : algo)->run();
 }

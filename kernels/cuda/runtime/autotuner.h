@@ -23,7 +23,7 @@ struct Algo {
 
 /// Selects the fastest algorithm for each shape, like torch.backends.cudnn.benchmark. Results are cached on disk per
 /// GPU model and cuDNN version, so that later runs use the same algorithms and are bitwise identical. A line of the
-/// cache has the shape, the choice, and each algorithm's time or error, separated by tabs.
+/// cache has the shape, the choice, and each algorithm's time, separated by tabs.
 ///   AGON_CUDA_ALGO=NAME   disables timing; uses NAME where available, else the first candidate
 ///   AGON_CUDA_ALGO=NAME!  disables timing; throws Error(kUsage) where NAME is unavailable
 ///   AGON_CACHE=FOLDER     sets the cache folder (default: $XDG_CACHE_HOME/agon or ~/.cache/agon)
@@ -48,9 +48,9 @@ class Autotuner {
   bool is_deterministic() const { return preferred_.starts_with("tiles"); }
 
  private:
-  /// Times `algos`, and records the fastest in memory and in the cache file. Skips an algorithm that throws, with a
-  /// warning.
-  void autotune(const std::string& shape, const std::vector<Algo>& algos, Context& context);
+  /// Times `algos`, and records the fastest in memory and in the cache file. Rejects and removes those that throw, with
+  /// a warning, unless all do.
+  void autotune(const std::string& shape, std::vector<Algo>& algos, Context& context);
   /// Records that `shape` has been checked, and warns about the algorithms that must not be used for it.
   void reject(const std::string& shape, const RejectedAlgos& rejected);
   /// Warns that the algorithm `name` has thrown `error`, unless it has failed before.

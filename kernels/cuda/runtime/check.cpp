@@ -42,8 +42,6 @@ void check(cudaError_t error, const char* action) {
   if (error == cudaErrorNoKernelImageForDevice || error == cudaErrorInvalidPtx ||
       error == cudaErrorUnsupportedPtxVersion)
     fail(ErrorCode::kUsage, "{}", cudaGetErrorString(error));  // open() adds what to do
-  if (error == cudaErrorStreamCaptureImplicit)
-    fail(ErrorCode::kRun, "the default stream was used while {}; launch on the stream that cuda() is given", action);
   if (is_device_lost(error))
     fail(ErrorCode::kRun, "the GPU was lost while {}: {} ({}); resume the run from its last checkpoint", action,
          cudaGetErrorString(error), cudaGetErrorName(error));

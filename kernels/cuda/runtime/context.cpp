@@ -24,12 +24,10 @@ int compute_capability_of(int index) {
 
 Context::Context(int index, const std::string& name)
     : compute_capability_(compute_capability_of(index)),
-      memory_(name),
+      stream_(index),
+      memory_(name, stream_),
       datasets_(memory_, name),
       autotuner_(autotune_key(index)) {
-  check(cudaSetDevice(index), "selecting the device");
-  // A blocking stream orders a user's kernel on the default stream. Such a kernel fails a capture, and so runs eagerly.
-  check(cudaStreamCreateWithFlags(&stream_, cudaStreamDefault), "creating a stream");
   check(cublasCreate(&blas_), "initializing cuBLAS");
   check(cublasSetStream(blas_, stream_), "initializing cuBLAS");
   blas_workspace_ = memory_.allocate(workspace::kBlasBytes);  // graphs capture its address
@@ -41,9 +39,7 @@ Context::Context(int index, const std::string& name)
 }
 
 Context::~Context() {
-  cudnn_ = {};  // before its stream
   if (blas_) (void)cublasDestroy(blas_);
-  if (stream_) (void)cudaStreamDestroy(stream_);
   if (device_error_) (void)cudaFreeHost(device_error_);
 }
 

@@ -12,6 +12,7 @@
 #include "kernels/cuda/runtime/datasets.h"
 #include "kernels/cuda/runtime/device_error.h"
 #include "kernels/cuda/runtime/memory.h"
+#include "kernels/cuda/runtime/stream.h"
 #include "kernels/ops.h"
 
 namespace agon::cuda {
@@ -70,11 +71,11 @@ class Context {
   bool grow(Workspace& workspace, size_t bytes);
 
   int compute_capability_;
+  Stream stream_;
   CachingAllocator memory_;
   Datasets datasets_;
   Autotuner autotuner_;
   Cudnn cudnn_;
-  cudaStream_t stream_ = nullptr;
   cublasHandle_t blas_ = nullptr;
   void* blas_workspace_ = nullptr;
   Workspace scratch_, counters_;

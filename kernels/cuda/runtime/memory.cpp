@@ -20,8 +20,9 @@ CachingAllocator::~CachingAllocator() {
 }
 
 void CachingAllocator::trim() {
-  // Queued work may still use the blocks, and cudaFree() need not wait for it.
-  check(cudaDeviceSynchronize(), "freeing memory");
+  // Queued work may still use the blocks, and cudaFree() need not wait for it. Waiting for the whole device would
+  // break another thread's graph capture.
+  check(cudaStreamSynchronize(stream_), "freeing memory");
   for (const auto& [size, memory] : idle_) {
     check(cudaFree(memory), "freeing memory");
     sizes_.erase(memory);

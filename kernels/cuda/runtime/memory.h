@@ -20,7 +20,8 @@ void upload_async(void* to, const void* from_host, size_t bytes, cudaStream_t st
 /// address, which keeps captured graphs valid.
 class CachingAllocator {
  public:
-  explicit CachingAllocator(std::string device) : device_(std::move(device)) {}
+  /// Serves the work on `stream`. `device` appears in error messages.
+  CachingAllocator(std::string device, cudaStream_t stream) : device_(std::move(device)), stream_(stream) {}
   ~CachingAllocator();
   CachingAllocator(const CachingAllocator&) = delete;
   CachingAllocator& operator=(const CachingAllocator&) = delete;
@@ -35,13 +36,14 @@ class CachingAllocator {
   size_t reserved() const { return reserved_; }
   /// Returns how often trim() has run. Each call invalidates the addresses in captured graphs.
   int trims() const { return trims_; }
-  /// Waits for the device, and frees the cached blocks.
+  /// Waits for the stream, and frees the cached blocks.
   void trim();
 
   std::function<void(size_t bytes)> before_growth;  ///< called before a new block is requested from the driver
 
  private:
   std::string device_;
+  cudaStream_t stream_;
   std::multimap<size_t, void*> idle_;
   std::unordered_map<void*, size_t> sizes_;
   size_t allocated_ = 0, reserved_ = 0;

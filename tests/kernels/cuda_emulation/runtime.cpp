@@ -453,6 +453,9 @@ cudaError_t cudaDeviceSynchronize() {
   std::vector<CUstream_st*> own;  // other threads may add streams while this one waits
   for (CUstream_st* stream : machine().streams)
     if (stream->device == current_device) own.push_back(stream);
+  // It is illegal while any thread captures on this device, in any mode.
+  for (CUstream_st* stream : own)
+    if (stream->capture) return stream->capture->invalidated = true, cudaErrorStreamCaptureUnsupported;
   for (CUstream_st* stream : own) drain(lock, stream, stream->added);
   return cudaSuccess;
 }
