@@ -67,6 +67,7 @@ set(AGON_CUDA_OTHER_KERNELS
     kernels/cuda/augment.cu
     kernels/cuda/batch_norm.cu
     kernels/cuda/bias_activation.cu
+    kernels/cuda/blur.cu
     kernels/cuda/compression.cu
     kernels/cuda/embedding.cu
     kernels/cuda/fill.cu

@@ -149,7 +149,7 @@ struct Hardswish {
 
 /// Calls use(f), where f is the functor of `activation`. A loop inside `use` is then compiled once per activation.
 template <class Use>
-void with_activation(Activation activation, float slope, Use use) {
+AGON_DEVICE_INLINE void with_activation(Activation activation, float slope, Use use) {
   switch (activation) {
     case Activation::kNone:
       return use(Identity{});
@@ -166,27 +166,6 @@ void with_activation(Activation activation, float slope, Use use) {
     case Activation::kHardswish:
       return use(Hardswish{});
   }
-}
-
-/// Returns f(x), dispatching per element; for GPU epilogues.
-AGON_DEVICE_INLINE float activate(Activation activation, float slope, float x) {
-  switch (activation) {
-    case Activation::kNone:
-      return x;
-    case Activation::kRelu:
-      return Relu{}(x);
-    case Activation::kLeakyRelu:
-      return LeakyRelu{slope}(x);
-    case Activation::kTanh:
-      return Tanh{}(x);
-    case Activation::kSigmoid:
-      return Sigmoid{}(x);
-    case Activation::kElu:
-      return Elu{slope}(x);
-    case Activation::kHardswish:
-      return Hardswish{}(x);
-  }
-  return x;
 }
 
 // Losses.

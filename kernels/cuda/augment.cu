@@ -25,7 +25,7 @@ struct SampleMeans {
         for (int64_t c = 0; c < op.channels; ++c) sums[0] += from[c];
     });
   }
-  __device__ void finish(int64_t sample, int64_t, const RowTotals<kSums>& totals) const {
+  __device__ void finish(int64_t sample, int64_t, const RowTotals& totals) const {
     means[sample] = totals.of(0, 0) / static_cast<float>(op.height * op.width * op.channels);
   }
 };

@@ -1,50 +1,44 @@
 // Batch normalization (Ioffe & Szegedy 2015).
-#include "kernels/common/formulas.h"
+#include "kernels/cuda/epilogue.cuh"
 #include "kernels/cuda/rows.cuh"
 
 namespace agon::cuda {
 namespace {
 
-/// Computes each group's mean and variance into `saved`, and updates the running statistics. Avoids cancellation by the
-/// corrected two-pass algorithm, within chunks and again between them (Chan, Golub & LeVeque 1983).
+/// Computes each group's mean and variance into `saved`, and updates the running statistics. Reads x once, and avoids
+/// cancellation by summing the deviations from a pivot near the mean (Chan, Golub & LeVeque 1983).
+template <int kWidth>
 struct Moments {
-  enum { kCenter, kResidual, kSquares, kSums };  // a chunk's rounded mean, and its sums of x - center and their squares
+  enum { kDeviations, kSquares, kPivot, kSums };
   ops::BatchNorm op;
-  int64_t chunk_rows;
 
-  /// Computes the mean of one chunk of rows (its "center"), and then the sums of the deviations from that center and of
-  /// their squares.
   __device__ void sum(const RowChunk& chunk, float* sums) const {
     const float* x = op.x.at(chunk.r) + chunk.g * op.rows * op.cols + chunk.col;
-    chunk.sum<1>(sums + kCenter, [&](int64_t row) { sums[kCenter] += x[row * op.cols]; });
-    sums[kCenter] /= static_cast<float>(chunk.end - chunk.begin);
-    chunk.sum<2>(sums + kResidual, [&](int64_t row) {
-      const float deviation = x[row * op.cols] - sums[kCenter];
-      sums[kResidual] += deviation;
-      sums[kSquares] = std::fma(deviation, deviation, sums[kSquares]);
+    // The pivot is the mean of the same few rows in every block. An odd step visits different pixels of the images.
+    const auto rows = static_cast<uint32_t>(op.rows);
+    const uint32_t sampled = threadIdx.y * (rows / blockDim.y | 1) % rows;
+    Pack<kWidth> pivot = chunk.inside ? Pack<kWidth>::load(x + sampled * op.cols) : Pack<kWidth>{};
+    reduce_over_y<kWidth>(pivot.value);
+    for (int lane = 0; lane < kWidth; ++lane) {
+      pivot[lane] /= static_cast<float>(blockDim.y);
+      if (chunk.begin == 0) sums[kPivot * kWidth + lane] = pivot[lane];
+    }
+    chunk.sum<2 * kWidth>(sums, [&](int64_t row) {
+      const auto values = Pack<kWidth>::load(x + row * op.cols);
+      for (int lane = 0; lane < kWidth; ++lane) {
+        const float deviation = values[lane] - pivot[lane];
+        sums[kDeviations * kWidth + lane] += deviation;
+        sums[kSquares * kWidth + lane] = std::fma(deviation, deviation, sums[kSquares * kWidth + lane]);
+      }
     });
   }
 
-  /// Merges the chunks of channel `col` into the mean and the variance of each group.
-  __device__ void finish(int64_t r, int64_t col, const RowTotals<kSums>& totals) const {
+  __device__ void finish(int64_t r, int64_t col, const RowTotals& totals) const {
     const auto rows = static_cast<float>(op.rows);
-    const auto rows_of = [&](int64_t c) {
-      return static_cast<float>(c + 1 < totals.chunks ? chunk_rows : op.rows - c * chunk_rows);
-    };
     for (int64_t g = 0; g < op.groups; ++g) {
-      // The mean is computed relative to the first chunk's center, which keeps the terms small.
-      const float pivot = totals.of_chunk(g, 0, kCenter);
-      CompensatedSum deviations, squares;
-      for (int64_t c = 0; c < totals.chunks; ++c)
-        deviations += std::fma(rows_of(c), totals.of_chunk(g, c, kCenter) - pivot, totals.of_chunk(g, c, kResidual));
-      // `shift` is the distance of the mean from the pivot. The second pass sums the squared deviations from the mean.
-      const float shift = deviations.value() / rows, mean = pivot + shift;
-      for (int64_t c = 0; c < totals.chunks; ++c) {
-        const float distance = totals.of_chunk(g, c, kCenter) - pivot - shift;  // of the chunk's center from the mean
-        squares += totals.of_chunk(g, c, kSquares);
-        squares += distance * std::fma(rows_of(c), distance, 2.f * totals.of_chunk(g, c, kResidual));
-      }
-      const float sum_of_squares = formulas::larger(squares.value(), 0.f);
+      const float deviations = totals.of(g, kDeviations), shift = deviations / rows;
+      const float mean = totals.of(g, kPivot) + shift;
+      const float sum_of_squares = formulas::larger(std::fma(-shift, deviations, totals.of(g, kSquares)), 0.f);
       const float unbiased = sum_of_squares / (op.rows > 1 ? rows - 1.f : 1.f);
       float* saved = op.saved.at(r) + g * 2 * op.cols + col;
       float &running_mean = op.running_mean.at(r)[col], &running_var = op.running_var.at(r)[col];
@@ -56,46 +50,59 @@ struct Moments {
   }
 };
 
-/// Computes one element of y = f((x - mean) * inverse * gamma + beta), where inverse = 1 / sqrt(var + epsilon). In
+/// Computes one pack of y = f((x - mean) * inverse * gamma + beta), where inverse = 1 / sqrt(var + epsilon). In
 /// evaluation, the first row of each group also copies the running statistics to `saved`.
+template <int kWidth>
 struct Normalize {
   ops::BatchNorm op;
   Divisor cols, rows;
 
-  AGON_DEVICE_INLINE void operator()(int64_t r, uint32_t e) const {
-    // e is a flat index in [groups, rows, cols].
+  AGON_DEVICE_INLINE void operator()(int64_t r, uint32_t pack) const {
+    using P = Pack<kWidth>;
+    const uint32_t e = pack * kWidth;  // a flat index in [groups, rows, cols]
     const auto [flat_row, col] = cols.divmod(e);
     const auto [g, row] = rows.divmod(flat_row);
     float* saved = op.saved.at(r) + g * 2 * op.cols + col;
-    const float mean = op.training ? saved[0] : op.running_mean.at(r)[col];
-    const float inverse = op.training ? saved[op.cols] : 1.f / std::sqrt(op.running_var.at(r)[col] + op.epsilon);
-    const float scale = op.gamma ? inverse * op.gamma.at(r)[col] : inverse;
-    op.y.at(r)[e] = formulas::activate(op.activation, op.slope,
-                                       std::fma(op.x.at(r)[e] - mean, scale, op.beta ? op.beta.at(r)[col] : 0.f));
+    P values = P::load(op.x.at(r) + e);
+    const P mean = P::load_unaligned(op.training ? saved : op.running_mean.at(r) + col);
+    P inverse = P::load_unaligned(op.training ? saved + op.cols : op.running_var.at(r) + col);
+    const P gamma = op.gamma ? P::load_unaligned(op.gamma.at(r) + col) : P::of(1.f);
+    const P beta = op.beta ? P::load_unaligned(op.beta.at(r) + col) : P{};
+    if (!op.training)
+      for (int lane = 0; lane < kWidth; ++lane) inverse[lane] = 1.f / std::sqrt(inverse[lane] + op.epsilon);
+    for (int lane = 0; lane < kWidth; ++lane)
+      values[lane] = std::fma(values[lane] - mean[lane], inverse[lane] * gamma[lane], beta[lane]);
+    activate(op.activation, op.slope, values).store(op.y.at(r) + e);
     if (op.training || !op.saved || row > 0) return;
-    saved[0] = mean;
-    saved[op.cols] = inverse;
+    mean.store(saved, kWidth, false);
+    inverse.store(saved + op.cols, kWidth, false);
   }
 };
 
 /// Sums dy and dy h, with h = (x - mean) * inverse, into dbeta and dgamma. Keeps each group's means for dx.
+template <int kWidth>
 struct Gradients {
   static constexpr int kSums = 2;
   ops::BatchNormGrad op;
   float* means;  // [R, groups, 2, cols]
 
   __device__ void sum(const RowChunk& chunk, float* sums) const {
+    using P = Pack<kWidth>;
     const float* saved = op.saved.at(chunk.r) + chunk.g * 2 * op.cols + chunk.col;
-    chunk.sum<kSums>(sums, [&](int64_t row) {
+    const P mean = chunk.inside ? P::load_unaligned(saved) : P{};
+    const P inverse = chunk.inside ? P::load_unaligned(saved + op.cols) : P{};
+    chunk.sum<kSums * kWidth>(sums, [&](int64_t row) {
       const int64_t e = (chunk.g * op.rows + row) * op.cols + chunk.col;
-      const float dy = op.dy.at(chunk.r)[e];
-      sums[0] += dy;
-      sums[1] = std::fma(dy, (op.x.at(chunk.r)[e] - saved[0]) * saved[op.cols], sums[1]);
+      const P dy = P::load(op.dy.at(chunk.r) + e), x = P::load(op.x.at(chunk.r) + e);
+      for (int lane = 0; lane < kWidth; ++lane) {
+        sums[lane] += dy[lane];
+        sums[kWidth + lane] = std::fma(dy[lane], (x[lane] - mean[lane]) * inverse[lane], sums[kWidth + lane]);
+      }
     });
   }
 
   /// Stores each group's means of dy and dy h for channel `col`, and adds the groups' sums into dbeta and dgamma.
-  __device__ void finish(int64_t r, int64_t col, const RowTotals<kSums>& totals) const {
+  __device__ void finish(int64_t r, int64_t col, const RowTotals& totals) const {
     CompensatedSum dbeta, dgamma;
     for (int64_t g = 0; g < op.groups; ++g) {
       const float sum_dy = totals.of(g, 0), sum_dy_h = totals.of(g, 1);
@@ -112,42 +119,55 @@ struct Gradients {
 };
 
 /// Computes dx = gamma * inverse * (dy - mean(dy) - h * mean(dy h)), with the means of the element's group.
+template <int kWidth>
 struct InputGradient {
   ops::BatchNormGrad op;
   Divisor cols, rows;
   const float* means;
-  AGON_DEVICE_INLINE void operator()(int64_t r, uint32_t e) const {
-    // e is a flat index in [groups, rows, cols].
+  AGON_DEVICE_INLINE void operator()(int64_t r, uint32_t pack) const {
+    using P = Pack<kWidth>;
+    const uint32_t e = pack * kWidth;  // a flat index in [groups, rows, cols]
     const auto [flat_row, col] = cols.divmod(e);
     const int64_t g = rows.quotient(flat_row);
     const float* saved = op.saved.at(r) + g * 2 * op.cols + col;
-    const float* mean = means + (r * op.groups + g) * 2 * op.cols + col;
-    const float center = saved[0], inverse = saved[op.cols];
-    const float scale = op.gamma ? op.gamma.at(r)[col] * inverse : inverse;
-    op.dx.at(r)[e] = scale * std::fma(op.x.at(r)[e] - center, -inverse * mean[op.cols], op.dy.at(r)[e] - mean[0]);
+    const float* group_means = means + (r * op.groups + g) * 2 * op.cols + col;
+    const P x = P::load(op.x.at(r) + e), dy = P::load(op.dy.at(r) + e);
+    const P mean_dy = P::load(group_means), mean_dy_h = P::load(group_means + op.cols);
+    const P center = P::load_unaligned(saved), inverse = P::load_unaligned(saved + op.cols);
+    P dx = op.gamma ? P::load_unaligned(op.gamma.at(r) + col) : P::of(1.f);
+    for (int i = 0; i < kWidth; ++i)
+      dx[i] = dx[i] * inverse[i] * std::fma(x[i] - center[i], -inverse[i] * mean_dy_h[i], dy[i] - mean_dy[i]);
+    dx.store(op.dx.at(r) + e);
   }
 };
 
 }  // namespace
 
 void launch(Context& context, const ops::BatchNorm& op) {
-  if (op.replicas * op.groups * op.rows * op.cols == 0) return;
-  const RowShape shape{op.replicas, op.groups, op.rows, op.cols};
-  if (op.training) sum_rows(context, shape, Moments{op, RowPartition(shape).chunk_rows});
-  launch_each_index(context, op.replicas, op.groups * op.rows * op.cols,
-                    Normalize{op, Divisor(op.cols), Divisor(op.rows)});
+  const int64_t count = op.groups * op.rows * op.cols;
+  if (op.replicas * count == 0) return;
+  check_count(count);
+  with_width(are_packed({op.x, op.y}, op.cols), [&]<int kWidth>() {
+    if (op.training)
+      sum_rows<kWidth>(context, {op.replicas, op.groups, op.rows, op.cols, /*may_pack=*/true}, Moments<kWidth>{op});
+    launch_each_index(context, op.replicas, count / kWidth, Normalize<kWidth>{op, Divisor(op.cols), Divisor(op.rows)});
+  });
 }
 
 void launch(Context& context, const ops::BatchNormGrad& op) {
-  if (op.replicas * op.groups * op.rows * op.cols == 0) return;
-  const RowShape shape{op.replicas, op.groups, op.rows, op.cols};
-  // sum_rows() uses the start of the workspace for its partial sums. The means [R, groups, 2, cols] follow them.
-  const int64_t partial = partial_row_sums<Gradients>(shape);
-  float* means = context.scratch_of<float>(partial + op.replicas * op.groups * 2 * op.cols) + partial;
-  sum_rows(context, shape, Gradients{op, means});
-  if (op.dx)
-    launch_each_index(context, op.replicas, op.groups * op.rows * op.cols,
-                      InputGradient{op, Divisor(op.cols), Divisor(op.rows), means});
+  const int64_t count = op.groups * op.rows * op.cols;
+  if (op.replicas * count == 0) return;
+  check_count(count);
+  const RowShape shape{op.replicas, op.groups, op.rows, op.cols, /*may_pack=*/true};
+  with_width(are_packed({op.x, op.dy, op.dx}, op.cols), [&]<int kWidth>() {
+    // sum_rows() uses the start of the workspace for its partial sums. The means [R, groups, 2, cols] follow them.
+    const int64_t partial = partial_row_sums<Gradients<kWidth>>(shape);
+    float* means = context.scratch_of<float>(partial + op.replicas * op.groups * 2 * op.cols) + partial;
+    sum_rows<kWidth>(context, shape, Gradients<kWidth>{op, means});
+    if (op.dx)
+      launch_each_index(context, op.replicas, count / kWidth,
+                        InputGradient<kWidth>{op, Divisor(op.cols), Divisor(op.rows), means});
+  });
 }
 
 }  // namespace agon::cuda

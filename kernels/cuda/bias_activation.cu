@@ -29,11 +29,10 @@ struct Backward {
     Activation activation;
     float slope;
     template <int kWidth>
-    __device__ void run(int64_t i) const {
-      Pack<kWidth> d = Pack<kWidth>::load(dy + i);
-      const Pack<kWidth> out = Pack<kWidth>::load(y + i);
-      for (int lane = 0; lane < kWidth; ++lane) d[lane] *= activation_derivative(activation, slope, out[lane]);
+    __device__ Pack<kWidth> run(int64_t i) const {
+      const Pack<kWidth> d = backpropagate(activation, slope, Pack<kWidth>::load(dy + i), Pack<kWidth>::load(y + i));
       d.store(dy + i);
+      return d;
     }
   };
   AGON_DEVICE_INLINE Replica replica(int64_t r) const { return {op.dy.at(r), op.y.at(r), op.activation, op.slope}; }
@@ -41,23 +40,22 @@ struct Backward {
 };
 
 /// Computes dy <- dy f'(y) and sums it into the bias gradient. y may be null for the identity.
+template <int kWidth>
 struct BackwardAndBias {
   static constexpr int kSums = 1;
   ops::BiasActivationGrad op;
   StridedPtr<int32_t> steps;  // [R], optional: incremented, for a fused ops::Count
 
   __device__ void sum(const RowChunk& chunk, float* sums) const {
-    chunk.sum<kSums>(sums, [&](int64_t row) {
+    const Backward::Replica replica = Backward{op}.replica(chunk.r);
+    chunk.sum<kWidth>(sums, [&](int64_t row) {
       const int64_t e = row * op.cols + chunk.col;
-      float d = op.dy.at(chunk.r)[e];
-      if (op.activation != Activation::kNone) {
-        d *= activation_derivative(op.activation, op.slope, op.y.at(chunk.r)[e]);
-        op.dy.at(chunk.r)[e] = d;
-      }
-      sums[0] += d;
+      const Pack<kWidth> d =
+          op.activation == Activation::kNone ? Pack<kWidth>::load(replica.dy + e) : replica.run<kWidth>(e);
+      for (int lane = 0; lane < kWidth; ++lane) sums[lane] += d[lane];
     });
   }
-  __device__ void finish(int64_t r, int64_t col, const RowTotals<kSums>& totals) const {
+  __device__ void finish(int64_t r, int64_t col, const RowTotals& totals) const {
     op.dbias.at(r)[col] = totals.of(0, 0);
     if (steps && col == 0) ++*steps.at(r);
   }
@@ -72,14 +70,16 @@ void launch(Context& context, const ops::BiasActivation& op) {
   check_count(count);
   const GemmOutput output{.c = op.y, .accumulate = false, .epilogue = op.epilogue};
   // A thread takes four floats if they are aligned. With a bias, the four must also lie in the same row.
-  if (output.packs(op.epilogue.bias ? op.cols : count))
-    launch_each_index(context, op.replicas, count / 4, Forward<4>{output, Divisor(op.cols)});
-  else
-    launch_each_index(context, op.replicas, count, Forward<1>{output, Divisor(op.cols)});
+  with_width(output.packs(op.epilogue.bias ? op.cols : count), [&]<int kWidth>() {
+    launch_each_index(context, op.replicas, count / kWidth, Forward<kWidth>{output, Divisor(op.cols)});
+  });
 }
 
 void launch(Context& context, const ops::Count& count, const ops::BiasActivationGrad& grad) {
-  sum_rows(context, {grad.replicas, 1, grad.rows, grad.cols}, BackwardAndBias{grad, count.n});
+  with_width(are_packed({grad.dy, grad.y}, grad.cols), [&]<int kWidth>() {
+    sum_rows<kWidth>(context, {grad.replicas, 1, grad.rows, grad.cols, /*may_pack=*/true},
+                     BackwardAndBias<kWidth>{grad, count.n});
+  });
 }
 
 void launch(Context& context, const ops::BiasActivationGrad& op) {

@@ -2,6 +2,7 @@
 
 // Element-wise kernels over all replicas, with float4 accesses where the operands' alignment allows it.
 
+#include <algorithm>
 #include <cmath>
 #include <initializer_list>
 
@@ -42,6 +43,16 @@ struct Pack {
     }
     return pack;
   }
+  /// Loads a whole pack of any alignment, such as a layer's parameters.
+  static AGON_DEVICE_INLINE Pack load_unaligned(const float* from) {
+    return load(from, kWidth, reinterpret_cast<uintptr_t>(from) % sizeof(Pack) == 0);
+  }
+  /// Returns a pack whose floats all equal `value`.
+  static AGON_DEVICE_INLINE Pack of(float value) {
+    Pack pack;
+    for (int i = 0; i < kWidth; ++i) pack[i] = value;
+    return pack;
+  }
   /// Stores the first `count` floats. `packed` has the same meaning as in load().
   AGON_DEVICE_INLINE void store(float* to, int count, bool packed) const {
     if (packed) {
@@ -50,6 +61,20 @@ struct Pack {
       for (int i = 0; i < kWidth; ++i)
         if (i < count) to[i] = value[i];
     }
+  }
+  AGON_DEVICE_INLINE Pack operator+(Pack other) const {
+    for (int i = 0; i < kWidth; ++i) other[i] += value[i];
+    return other;
+  }
+  AGON_DEVICE_INLINE Pack operator*(float factor) const {
+    Pack product;
+    for (int i = 0; i < kWidth; ++i) product[i] = value[i] * factor;
+    return product;
+  }
+  AGON_DEVICE_INLINE Pack operator/(float divisor) const {
+    Pack quotient;
+    for (int i = 0; i < kWidth; ++i) quotient[i] = value[i] / divisor;
+    return quotient;
   }
   AGON_DEVICE_INLINE float& operator[](int i) { return value[i]; }
   AGON_DEVICE_INLINE float operator[](int i) const { return value[i]; }
@@ -67,6 +92,20 @@ struct Packed {
 /// replica.
 inline bool is_packed(const Packed& operand, int64_t run) {
   return reinterpret_cast<uintptr_t>(operand.data) % 16 == 0 && operand.stride % 4 == 0 && run % 4 == 0;
+}
+
+/// Returns true if is_packed() holds for all operands.
+inline bool are_packed(std::initializer_list<Packed> operands, int64_t run) {
+  return std::ranges::all_of(operands, [&](const Packed& operand) { return is_packed(operand, run); });
+}
+
+/// Calls launch<kWidth>(), a lambda with a template parameter, with the width 4 if `packed` and with 1 otherwise.
+template <class Launch>
+void with_width(bool packed, const Launch& launch) {
+  if (packed)
+    launch.template operator()<4>();
+  else
+    launch.template operator()<1>();
 }
 
 /// Returns true if all operands have the same offset modulo 16 bytes in every replica. The offset need not be 0: a

@@ -79,7 +79,7 @@ struct TableGradOfImages {
     });
   }
   /// Adds up the sums of the samples of each class, for channel `col`.
-  __device__ void finish(int64_t r, int64_t col, const RowTotals<kSums>& totals) const {
+  __device__ void finish(int64_t r, int64_t col, const RowTotals& totals) const {
     for (int64_t table_row = 0; table_row < op.classes; ++table_row) {
       CompensatedSum table_grad, shift_grad;
       for (int64_t sample = 0; sample < samples; ++sample)

@@ -2,31 +2,31 @@
 
 // The element-wise work that is fused into the end of a GEMM or convolution.
 
+#include <functional>
+
 #include "kernels/common/composite.h"
 #include "kernels/common/formulas.h"
 #include "kernels/cuda/elements.cuh"
 
 namespace agon::cuda {
 
-/// Returns the derivative of an activation, given its output y (for kHardswish, its input).
-AGON_DEVICE_INLINE float activation_derivative(Activation activation, float slope, float y) {
-  switch (activation) {
-    case Activation::kNone:
-      break;
-    case Activation::kRelu:
-      return formulas::Relu{}.derivative(y);
-    case Activation::kLeakyRelu:
-      return formulas::LeakyRelu{slope}.derivative(y);
-    case Activation::kTanh:
-      return formulas::Tanh{}.derivative(y);
-    case Activation::kSigmoid:
-      return formulas::Sigmoid{}.derivative(y);
-    case Activation::kElu:
-      return formulas::Elu{slope}.derivative(y);
-    case Activation::kHardswish:
-      return formulas::Hardswish{}.derivative(y);
-  }
-  return 1.f;
+/// Returns f(x) for an activation f.
+template <int kWidth>
+AGON_DEVICE_INLINE Pack<kWidth> activate(Activation activation, float slope, Pack<kWidth> x) {
+  formulas::with_activation(activation, slope, [&](const auto& f) {
+    for (int lane = 0; lane < kWidth; ++lane) x[lane] = f(x[lane]);
+  });
+  return x;
+}
+
+/// Returns dy times the derivative of an activation, given its output y (for kHardswish, its input).
+template <int kWidth>
+AGON_DEVICE_INLINE Pack<kWidth> backpropagate(Activation activation, float slope, Pack<kWidth> dy,
+                                              const Pack<kWidth>& y) {
+  formulas::with_activation(activation, slope, [&](const auto& f) {
+    for (int lane = 0; lane < kWidth; ++lane) dy[lane] *= f.derivative(y[lane]);
+  });
+  return dy;
 }
 
 /// Writes the sums of a GEMM or convolution, after its epilogue.
@@ -52,27 +52,23 @@ struct GemmOutput {
     const auto combine = [&](const float* from, auto operation) {
       P loaded[kRows];
       for (int i = 0; i < kRows; ++i) loaded[i] = P::load(from + offset[i], count[i], packed);
-      for (int i = 0; i < kRows; ++i)
-        for (int j = 0; j < kWidth; ++j) sum[i][j] = operation(sum[i][j], loaded[i][j]);
+#pragma unroll
+      for (int i = 0; i < kRows; ++i) sum[i] = operation(sum[i], loaded[i]);
     };
-    if (accumulate) combine(c.at(r), [](float value, float old) { return old + value; });
+    if (accumulate) combine(c.at(r), std::plus());
     if (epilogue.bias) {
-      const P bias = P::load(epilogue.bias.at(r) + col, count[0], false);
-      for (int i = 0; i < kRows; ++i)
-        for (int j = 0; j < kWidth; ++j) sum[i][j] += bias[j];
+      const float* const from = epilogue.bias.at(r) + col;
+      const P bias = count[0] >= kWidth ? P::load_unaligned(from) : P::load(from, count[0], false);
+      for (int i = 0; i < kRows; ++i) sum[i] = sum[i] + bias;
     }
-    if (epilogue.residual)
-      combine(epilogue.residual.at(r), [](float value, float residual) { return value + residual; });
+    if (epilogue.residual) combine(epilogue.residual.at(r), std::plus());
     if (epilogue.preactivation)
       for (int i = 0; i < kRows; ++i) sum[i].store(epilogue.preactivation.at(r) + offset[i], count[i], packed);
 #pragma unroll
-    for (int i = 0; i < kRows; ++i)
-#pragma unroll
-      for (int j = 0; j < kWidth; ++j) sum[i][j] = formulas::activate(epilogue.activation, epilogue.slope, sum[i][j]);
+    for (int i = 0; i < kRows; ++i) sum[i] = activate(epilogue.activation, epilogue.slope, sum[i]);
     if (const ActivationGrad& factor = epilogue.factor)
-      combine(factor.at.at(r), [&](float value, float at) {
-        return value * activation_derivative(factor.activation, factor.slope, at);
-      });
+      combine(factor.at.at(r),
+              [&](const P& dy, const P& y) { return backpropagate(factor.activation, factor.slope, dy, y); });
     for (int i = 0; i < kRows; ++i) sum[i].store(c.at(r) + offset[i], count[i], packed);
   }
 };

@@ -10,9 +10,7 @@ struct Fill {
     float *y, value;
     template <int kWidth>
     AGON_DEVICE_INLINE void run(int64_t i) const {
-      Pack<kWidth> p;
-      for (int lane = 0; lane < kWidth; ++lane) p[lane] = value;
-      p.store(y + i);
+      Pack<kWidth>::of(value).store(y + i);
     }
   };
   AGON_DEVICE_INLINE Replica replica(int64_t r) const { return {op.y.at(r), op.value}; }
@@ -43,14 +41,14 @@ struct Axpby {
 };
 
 /// Computes Axpby over strided rows.
+template <int kWidth>
 struct AxpbyRows {
   ops::Axpby op;
-  Divisor count;
+  Divisor packs;  // of a row
   AGON_DEVICE_INLINE void operator()(int64_t r, uint32_t i) const {
-    const int64_t row = count.quotient(i), column = count.remainder(i);
-    float& y = op.y.at(r)[row * op.y_step + column];
-    const float x = op.b * op.x.at(r)[row * op.x_step + column];
-    y = op.a == 0.f ? x : std::fma(op.a, y, x);
+    const auto [row, pack] = packs.divmod(i);
+    const Axpby::Replica in_row{op.x.at(r) + row * op.x_step, op.y.at(r) + row * op.y_step, op.a, op.b};
+    in_row.run<kWidth>(pack * kWidth);
   }
 };
 
@@ -83,10 +81,13 @@ void launch(Context& context, const ops::Fill& op) {
 }
 
 void launch(Context& context, const ops::Axpby& op) {
-  if (op.rows == 1)
-    launch_each_element(context, op.replicas, op.count, {op.x, op.y}, Axpby{op});
-  else if (op.count > 0)
-    launch_each_index(context, op.replicas, op.rows * op.count, AxpbyRows{op, Divisor(op.count)});
+  if (op.rows == 1) return launch_each_element(context, op.replicas, op.count, {op.x, op.y}, Axpby{op});
+  if (op.count == 0) return;
+  const bool packed = op.count % 4 == 0 && is_packed(op.x, op.x_step) && is_packed(op.y, op.y_step);
+  with_width(packed, [&]<int kWidth>() {
+    const int64_t packs = op.count / kWidth;
+    launch_each_index(context, op.replicas, op.rows * packs, AxpbyRows<kWidth>{op, Divisor(packs)});
+  });
 }
 
 void launch(Context& context, const ops::Advance& op) { launch_kernel(context, advance, dim3(1), dim3(1), op.counter); }

@@ -11,6 +11,8 @@ constexpr int64_t kMaxRows = 65535;  ///< limit of gridDim.y and gridDim.z; kern
 
 /// Returns ceil(a / b).
 inline int64_t ceil_div(int64_t a, int64_t b) { return (a + b - 1) / b; }
+/// Converts a size or a stride that check_count() has accepted to 32 bits.
+AGON_DEVICE_INLINE uint32_t narrow(int64_t value) { return static_cast<uint32_t>(value); }
 /// Clamps a grid's y or z extent to kMaxRows.
 inline unsigned grid_rows(int64_t rows) { return static_cast<unsigned>(rows < kMaxRows ? rows : kMaxRows); }
 

@@ -103,7 +103,7 @@ struct ParameterGradients {
       sums[1] = std::fma(dy[e], (x[e] - saved[0]) * saved[1], sums[1]);
     });
   }
-  __device__ void finish(int64_t r, int64_t col, const RowTotals<kSums>& totals) const {
+  __device__ void finish(int64_t r, int64_t col, const RowTotals& totals) const {
     op.dbeta.at(r)[col] = totals.of(0, 0);
     op.dgamma.at(r)[col] = totals.of(0, 1);
   }

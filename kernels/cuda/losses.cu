@@ -64,7 +64,7 @@ struct Penalties {
     const float* g = op.g.at(r) + b * op.cols;
     chunk.sum<kSums>(sums, [&](int64_t i) { sums[0] = std::fma(g[i], g[i], sums[0]); });
   }
-  __device__ void finish(int64_t sample, int64_t, const RowTotals<kSums>& totals) const {
+  __device__ void finish(int64_t sample, int64_t, const RowTotals& totals) const {
     penalties[sample] = formulas::gradient_penalty(op, std::sqrt(totals.of(0, 0)));
   }
 };

@@ -34,8 +34,6 @@ class NestIndexer {
   }
 
  private:
-  static uint32_t narrow(int64_t stride) { return static_cast<uint32_t>(stride); }
-
   struct Level {
     Divisor size = Divisor(1);
     Offsets stride = {};
@@ -44,79 +42,189 @@ class NestIndexer {
   int rank_ = 0;
 };
 
-/// Reads the terms of a MapReduce and writes their sums.
-struct Terms {
-  ops::MapReduce op;
-  NestIndexer kept, summed;
-  int64_t count;  // terms per output
+/// Returns the innermost axis, which has the size 1 if there is none.
+LoopAxis innermost(const LoopNest& nest) {
+  const std::vector<LoopAxis>& axes = nest.sums_last ? nest.summed : nest.kept;
+  return axes.empty() ? LoopAxis{} : axes.back();
+}
 
-  __device__ float read(int64_t r, const Offsets& output, int64_t term) const {
-    const Offsets at = summed.locate(term, output);
-    const float value = formulas::evaluate(op.function, op.derivative, op.a.at(r)[at.a]);
-    return op.b ? value * op.b.at(r)[at.b] : value;
+/// Describes an operand, and how packs along the innermost axis are accessed.
+template <class T>
+struct Array {
+  StridedPtr<T> data;
+  bool repeats;  // it is broadcast along that axis
+  bool packed;   // all its packs are aligned
+
+  /// `stride` selects this operand's member of LoopAxis.
+  Array(const StridedPtr<T>& data, const LoopNest& nest, int64_t LoopAxis::*stride)
+      : data(data), repeats(innermost(nest).*stride == 0), packed(is_packed(data, 0)) {
+    for (const std::vector<LoopAxis>* axes : {&nest.kept, &nest.summed})
+      for (const LoopAxis& axis : *axes) packed &= axis.*stride % 4 == 0;
   }
-  __device__ void write(int64_t r, const Offsets& output, float sum) const {
-    float& y = op.y.at(r)[output.y];
-    y = op.accumulate ? y + op.alpha * sum : op.alpha * sum;
+  template <int kWidth>
+  __device__ Pack<kWidth> load(int64_t r, uint32_t offset) const {
+    const float* from = data.at(r) + offset;
+    return kWidth == 1 || repeats ? Pack<kWidth>::of(*from) : Pack<kWidth>::load(from, kWidth, packed);
   }
 };
 
-/// Computes one output per thread.
-struct SumByThread {
-  Terms terms;
+/// Reads the terms of a MapReduce and writes their sums. An iteration of the innermost axis has kWidth elements.
+template <int kWidth>
+struct Terms {
+  Array<const float> a, b;
+  Array<float> y;
+  Function function;
+  int derivative;
+  float alpha;
+  bool accumulate;
+  NestIndexer kept, summed;
+  uint32_t count;  // iterations per output
+
+  Terms(const ops::MapReduce& op, const LoopNest& nest)
+      : a(op.a, nest, &LoopAxis::a),
+        b(op.b, nest, &LoopAxis::b),
+        y(op.y, nest, &LoopAxis::y),
+        function(op.function),
+        derivative(op.derivative),
+        alpha(op.alpha),
+        accumulate(op.accumulate),
+        kept(nest.kept),
+        summed(nest.summed),
+        count(static_cast<uint32_t>(iterations(nest.summed))) {}
+
+  /// Returns f(a) b at these offsets.
+  __device__ Pack<kWidth> read(int64_t r, const Offsets& at) const {
+    Pack<kWidth> value = a.load<kWidth>(r, at.a);
+    const Pack<kWidth> factor = b.data ? b.load<kWidth>(r, at.b) : Pack<kWidth>::of(1.f);
+    if (function != Function::kIdentity || derivative > 0) {
+#pragma unroll
+      for (int i = 0; i < kWidth; ++i) value[i] = formulas::evaluate(function, derivative, value[i]);
+    }
+    for (int i = 0; i < kWidth; ++i) value[i] *= factor[i];
+    return value;
+  }
+  /// Returns the sum of the elements of one iteration, if the innermost axis is summed over.
+  __device__ float read_sum(int64_t r, const Offsets& output, int64_t term) const {
+    const Pack<kWidth> value = read(r, summed.locate(term, output));
+    if constexpr (kWidth == 4) return (value[0] + value[1]) + (value[2] + value[3]);
+    return value[0];
+  }
+  /// Scales the sums of kCount consecutive outputs, and writes them to `offset` in y.
+  template <int kCount>
+  __device__ void write(int64_t r, uint32_t offset, Pack<kCount> sums) const {
+    float* const to = y.data.at(r) + offset;
+    sums = sums * alpha;
+    (accumulate ? sums + Pack<kCount>::load(to, kCount, y.packed) : sums).store(to, kCount, y.packed);
+  }
+};
+
+/// Computes one pack of outputs per thread, if the innermost axis is kept.
+template <int kWidth>
+struct ColumnsByThread {
+  Terms<kWidth> terms;
   __device__ void operator()(int64_t r, uint32_t index) const {
     const Offsets output = terms.kept.locate(index);
-    float sum = terms.read(r, output, 0);
-    for (int64_t i = 1; i < terms.count; ++i) sum += terms.read(r, output, i);
-    terms.write(r, output, sum);
+    Pack<kWidth> sums = Pack<kWidth>::of(-0.f);  // adding to it changes nothing, not even the sign of a zero
+    for (uint32_t i = 0; i < terms.count; ++i) sums = sums + terms.read(r, terms.summed.locate(i, output));
+    terms.write(r, output.y, sums);
   }
 };
 
-/// Computes one output per warp.
-struct SumByWarp {
-  Terms terms;
+/// Computes long sums with several blocks, if the innermost axis is kept. For sum_rows(), each output is a column and
+/// each term a row.
+template <int kWidth>
+struct ColumnsByBlocks {
+  static constexpr int kSums = 1;
+  Terms<kWidth> terms;
+  __device__ void sum(const RowChunk& chunk, float* sums) const {
+    const Offsets output = terms.kept.locate(chunk.col / kWidth);
+    chunk.sum<kWidth>(sums, [&](int64_t i) {
+      const Pack<kWidth> values = terms.read(chunk.r, terms.summed.locate(i, output));
+      for (int lane = 0; lane < kWidth; ++lane) sums[lane] += values[lane];
+    });
+  }
+  __device__ void finish(int64_t r, int64_t col, const RowTotals& totals) const {
+    const auto index = static_cast<uint32_t>(col);
+    terms.write(r, terms.kept.locate(index / kWidth).y + index % kWidth, Pack<1>{{totals.of(0, 0)}});
+  }
+};
+
+/// Computes one output per thread, if the innermost axis is summed over.
+template <int kWidth>
+struct RowByThread {
+  Terms<kWidth> terms;
+  __device__ void operator()(int64_t r, uint32_t index) const {
+    const Offsets output = terms.kept.locate(index);
+    float sum = 0.f;
+    for (uint32_t i = 0; i < terms.count; ++i) sum += terms.read_sum(r, output, i);
+    terms.write(r, output.y, Pack<1>{{sum}});
+  }
+};
+
+/// Computes one output per warp, if the innermost axis is summed over.
+template <int kWidth>
+struct RowByWarp {
+  Terms<kWidth> terms;
   __device__ void operator()(int64_t r, int64_t index) const {
     const Offsets output = terms.kept.locate(index);
-    const float sum = warp_sum(terms.count, [&](int64_t i) { return terms.read(r, output, i); });
-    if (threadIdx.x == 0) terms.write(r, output, sum);
+    const float sum = warp_sum(terms.count, [&](int64_t i) { return terms.read_sum(r, output, i); });
+    if (threadIdx.x == 0) terms.write(r, output.y, Pack<1>{{sum}});
   }
 };
 
-/// Computes long sums with several blocks. For sum_rows(), each output is a column and each term a row.
-struct SumByBlocks {
+/// Computes long sums with several blocks, if the innermost axis is summed over. For sum_rows(), each output is a
+/// replica with one column.
+template <int kWidth>
+struct RowByBlocks {
   static constexpr int kSums = 1;
-  Terms terms;
+  Terms<kWidth> terms;
+  Divisor outputs;
   __device__ void sum(const RowChunk& chunk, float* sums) const {
-    const Offsets output = terms.kept.locate(chunk.col);
-    chunk.sum<kSums>(sums, [&](int64_t i) { sums[0] += terms.read(chunk.r, output, i); });
+    const DivmodResult at = outputs.divmod(static_cast<uint32_t>(chunk.r));
+    const Offsets output = terms.kept.locate(at.remainder);
+    chunk.sum<kSums>(sums, [&](int64_t i) { sums[0] += terms.read_sum(at.quotient, output, i); });
   }
-  __device__ void finish(int64_t r, int64_t index, const RowTotals<kSums>& totals) const {
-    terms.write(r, terms.kept.locate(index), totals.of(0, 0));
+  __device__ void finish(int64_t flat_index, int64_t, const RowTotals& totals) const {
+    const auto [r, index] = outputs.divmod(static_cast<uint32_t>(flat_index));
+    terms.write(r, terms.kept.locate(index).y, Pack<1>{{totals.of(0, 0)}});
   }
 };
+
+/// Divides the innermost axis into packs of four and returns true, if every operand is contiguous or broadcast along
+/// it. This depends on the shape alone, because it changes the order of a sum along that axis.
+bool divide_into_packs(LoopNest& nest) {
+  const LoopAxis axis = innermost(nest);
+  if (axis.size % 4 != 0 || std::max({axis.a, axis.b, axis.y}) > 1) return false;
+  (nest.sums_last ? nest.summed : nest.kept).back() = {axis.size / 4, 4 * axis.a, 4 * axis.b, 4 * axis.y};
+  return true;
+}
 
 }  // namespace
 
 void launch(Context& context, const ops::MapReduce& op) {
-  constexpr int64_t kMaxPerThread = 16, kMaxPerWarp = 4096;  // terms
-  const LoopNest nest(op);
-  const int64_t outputs = iterations(nest.kept), count = iterations(nest.summed);
-  check_count(outputs);
-  check_count(count);
+  constexpr int64_t kMaxPerThread = 16, kMaxPerWarp = 1024;  // iterations
+  LoopNest nest(op);
+  check_count(iterations(nest.kept));
+  check_count(iterations(nest.summed));
   // The largest offset in each operand must fit into 32 bits.
   for (const auto& strides : {op.a_strides, op.b ? op.b_strides : op.a_strides, op.y_strides}) {
     int64_t last = 0;
     for (int i = 0; i < ops::MapReduce::kRank; ++i) last += (op.sizes.of[i] - 1) * strides.of[i];
     check_count(last + 1);
   }
-  const Terms terms{op, NestIndexer(nest.kept), NestIndexer(nest.summed), count};
-  // A short sum takes one thread, a moderate sum along the innermost axis takes a warp, and any other takes blocks.
-  if (count <= kMaxPerThread)
-    launch_each_index(context, op.replicas, outputs, SumByThread{terms});
-  else if (nest.sums_last && count <= kMaxPerWarp)
-    launch_each_row(context, op.replicas, outputs, SumByWarp{terms});
-  else
-    sum_rows(context, {op.replicas, 1, count, outputs}, SumByBlocks{terms});
+  with_width(divide_into_packs(nest), [&]<int kWidth>() {
+    const Terms<kWidth> terms(op, nest);
+    const int64_t R = op.replicas, outputs = iterations(nest.kept), count = terms.count;
+    if (!nest.sums_last) {
+      if (count <= kMaxPerThread) return launch_each_index(context, R, outputs, ColumnsByThread<kWidth>{terms});
+      return sum_rows<kWidth>(context, {R, 1, count, outputs * kWidth, /*may_pack=*/kWidth > 1},
+                              ColumnsByBlocks<kWidth>{terms});
+    }
+    if (count <= kMaxPerThread) return launch_each_index(context, R, outputs, RowByThread<kWidth>{terms});
+    if (count <= kMaxPerWarp) return launch_each_row(context, R, outputs, RowByWarp<kWidth>{terms});
+    check_count(R * outputs);
+    sum_rows(context, {R * outputs, 1, count, 1}, RowByBlocks<kWidth>{terms, Divisor(outputs)});
+  });
 }
 
 }  // namespace agon::cuda

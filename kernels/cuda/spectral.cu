@@ -71,7 +71,7 @@ struct Dot {
   __device__ void sum(const RowChunk& chunk, float* sums) const {
     chunk.sum<kSums>(sums, [&](int64_t i) { sums[0] = std::fma(op.g.at(chunk.r)[i], op.y.at(chunk.r)[i], sums[0]); });
   }
-  __device__ void finish(int64_t r, int64_t, const RowTotals<kSums>& totals) const { dot[r] = totals.of(0, 0); }
+  __device__ void finish(int64_t r, int64_t, const RowTotals& totals) const { dot[r] = totals.of(0, 0); }
 };
 
 /// Computes one element of g <- (g - <g, y> v u^T) / sigma.

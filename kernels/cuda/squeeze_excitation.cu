@@ -10,11 +10,12 @@ using formulas::Hardswish;
 /// Names the three sums of the forward pass, and the three of the backward pass, each by its result.
 enum class Stage { kMean, kHidden, kLogits, kLogitsGrad, kHiddenGrad, kMeanGrad };
 
-/// Computes one stage of the block with sum_rows(), for which each sample is a group.
+/// Computes one stage of the block with sum_rows(), for which each sample is a replica.
 struct Excite {
   static constexpr int kSums = 1;
   ops::SqueezeExcitation op;
   ExcitationArrays arrays;
+  Divisor batch;
   Stage stage;
 
   /// Returns term `row` of the sum for output `col` of sample b. The sums run over pixels, channels or hidden units.
@@ -36,32 +37,32 @@ struct Excite {
     }
   }
   __device__ void sum(const RowChunk& chunk, float* sums) const {
-    chunk.sum<kSums>(sums, [&](int64_t row) { sums[0] += term(chunk.r, chunk.g, row, chunk.col); });
+    const DivmodResult sample = batch.divmod(static_cast<uint32_t>(chunk.r));
+    chunk.sum<kSums>(sums, [&](int64_t row) { sums[0] += term(sample.quotient, sample.remainder, row, chunk.col); });
   }
-  /// Applies the stage's scale, bias, activation or derivative to output `col` of each sample, and stores it.
-  __device__ void finish(int64_t r, int64_t col, const RowTotals<kSums>& totals) const {
-    for (int64_t b = 0; b < op.batch; ++b) {
-      const float sum = totals.of(b, 0);
-      const int64_t i = b * totals.cols + col;
-      switch (stage) {
-        case Stage::kMean:
-          arrays.pooled.at(r)[i] = sum / static_cast<float>(op.pixels);
-          break;
-        case Stage::kHidden:
-          arrays.hidden.at(r)[i] = formulas::Relu{}(sum + op.b1.at(r)[col]);
-          break;
-        case Stage::kLogits:
-          arrays.logits.at(r)[i] = sum + op.b2.at(r)[col];
-          break;
-        case Stage::kLogitsGrad:
-          arrays.pooled.at(r)[i] = sum * Hardswish::gate_slope(arrays.logits.at(r)[i]);
-          break;
-        case Stage::kHiddenGrad:
-          arrays.dhidden.at(r)[i] = sum * formulas::Relu{}.derivative(arrays.hidden.at(r)[i]);
-          break;
-        default:  // kMeanGrad
-          arrays.pooled.at(r)[i] = sum;
-      }
+  /// Applies the stage's scale, bias, activation or derivative to output `col` of a sample, and stores it.
+  __device__ void finish(int64_t sample, int64_t col, const RowTotals& totals) const {
+    const auto [r, b] = batch.divmod(static_cast<uint32_t>(sample));
+    const float sum = totals.of(0, 0);
+    const int64_t channel = b * op.channels + col, unit = b * op.hidden + col;
+    switch (stage) {
+      case Stage::kMean:
+        arrays.pooled.at(r)[channel] = sum / static_cast<float>(op.pixels);
+        break;
+      case Stage::kHidden:
+        arrays.hidden.at(r)[unit] = formulas::Relu{}(sum + op.b1.at(r)[col]);
+        break;
+      case Stage::kLogits:
+        arrays.logits.at(r)[channel] = sum + op.b2.at(r)[col];
+        break;
+      case Stage::kLogitsGrad:
+        arrays.pooled.at(r)[channel] = sum * Hardswish::gate_slope(arrays.logits.at(r)[channel]);
+        break;
+      case Stage::kHiddenGrad:
+        arrays.dhidden.at(r)[unit] = sum * formulas::Relu{}.derivative(arrays.hidden.at(r)[unit]);
+        break;
+      default:  // kMeanGrad
+        arrays.pooled.at(r)[channel] = sum;
     }
   }
 };
@@ -89,7 +90,7 @@ void launch(Context& context, const ops::SqueezeExcitation& op) {
   if (op.replicas * op.batch == 0) return;
   const ExcitationArrays arrays(op);
   const auto run = [&](Stage stage, int64_t rows, int64_t cols) {
-    sum_rows(context, {op.replicas, op.batch, rows, cols}, Excite{op, arrays, stage});
+    sum_rows(context, {op.replicas * op.batch, 1, rows, cols}, Excite{op, arrays, Divisor(op.batch), stage});
   };
   run(op.dy ? Stage::kLogitsGrad : Stage::kMean, op.pixels, op.channels);
   run(op.dy ? Stage::kHiddenGrad : Stage::kHidden, op.channels, op.hidden);

@@ -21,7 +21,8 @@ struct PoolRow {
 };
 const PoolRow kPools[] = {{3, 2, 5, 7, 3, 2, 2, 0},  {1, 5, 8, 8, 16, 2, 2, 0}, {2, 3, 5, 6, 1, 3, 2, 1},
                           {2, 1, 4, 4, 5, 3, 1, 1},  {1, 1, 3, 3, 2, 3, 3, 0},  {2, 2, 9, 4, 33, 3, 2, 0},
-                          {2, 2, 5, 19, 1, 2, 1, 0}, {1, 3, 6, 5, 7, 3, 1, 0}};
+                          {2, 2, 5, 19, 1, 2, 1, 0}, {1, 3, 6, 5, 7, 3, 1, 0},  {2, 3, 7, 6, 24, 3, 2, 1},
+                          {1, 2, 9, 8, 4, 2, 3, 0}};
 
 constexpr ops::Pool::Kind kPoolKinds[] = {ops::Pool::Kind::kMax, ops::Pool::Kind::kAverage,
                                           ops::Pool::Kind::kPaddedAverage};
@@ -62,9 +63,10 @@ Operand with_ties(Operand operand) {
 struct BlurRow {
   int64_t R, batch, height, width, channels, order, pad, stride;
 };
-const BlurRow kBlurs[] = {{2, 3, 5, 7, 3, 1, 0, 1}, {1, 2, 6, 5, 17, 2, 0, 1}, {2, 2, 9, 9, 16, 3, 1, 1},
-                          {3, 1, 4, 6, 1, 3, 2, 1}, {1, 3, 8, 8, 3, 3, 1, 2},  {2, 2, 7, 5, 33, 3, 1, 2},
-                          {2, 1, 1, 1, 2, 3, 3, 2}, {1, 2, 5, 4, 2, 3, 0, 2},  {2, 2, 3, 6, 5, 2, 1, 2}};
+const BlurRow kBlurs[] = {{2, 3, 5, 7, 3, 1, 0, 1},    {1, 2, 6, 5, 17, 2, 0, 1}, {2, 2, 9, 9, 16, 3, 1, 1},
+                          {3, 1, 4, 6, 1, 3, 2, 1},    {1, 3, 8, 8, 3, 3, 1, 2},  {2, 2, 7, 5, 33, 3, 1, 2},
+                          {2, 1, 1, 1, 2, 3, 3, 2},    {1, 2, 5, 4, 2, 3, 0, 2},  {2, 2, 3, 6, 5, 2, 1, 2},
+                          {2, 3, 17, 10, 24, 3, 1, 2}, {2, 2, 6, 7, 8, 1, 1, 2},  {1, 2, 11, 5, 12, 2, 2, 1}};
 
 /// Calls visit(index of y, index of x, weight) for every tap of the filter that lies inside the image.
 void each_tap(const ops::Blur& op, auto visit) {

@@ -135,6 +135,16 @@ const Contraction kContractions[] = {
     {{1, 1, 1, 2, 9001}, "de", "-", "d"},       // long rows
     {{1, 1, 1, 3001, 3}, "de", "de", "e"},      // long columns
     {{1, 1, 1, 5, 4}, "de", "-", ""},           // one output
+    // The innermost axis consists of whole packs of four floats.
+    {{1, 1, 3, 70, 24}, "cde", "ce", "cde"},
+    {{1, 1, 3, 70, 24}, "cd", "e", "cde"},
+    {{1, 1, 1, 7, 300}, "de", "de", "=b"},
+    {{1, 1, 3, 1100, 12}, "cde", "cde", "ce"},
+    {{1, 1, 1, 9, 1200}, "de", "d", "e"},
+    {{1, 1, 1, 300, 24}, "de", "e", "d"},
+    {{1, 1, 1, 300, 7}, "de", "-", "d"},
+    {{1, 1, 1, 20, 200}, "de", "de", "d"},
+    {{1, 1, 3, 2, 5000}, "cde", "e", "d"},
 };
 
 TEST(MapReduce, BroadcastsPermutesAndSums) {

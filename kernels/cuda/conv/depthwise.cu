@@ -80,7 +80,7 @@ struct WeightGradient {
       sums[0] = std::fma(x[source * channels.value()], dy[pixel * channels.value()], sums[0]);
     });
   }
-  __device__ void finish(int64_t r, int64_t weight, const RowTotals<kSums>& totals) const {
+  __device__ void finish(int64_t r, int64_t weight, const RowTotals& totals) const {
     op.w.at(r)[weight] = totals.of(0, 0);
   }
 };

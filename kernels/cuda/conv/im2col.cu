@@ -5,6 +5,7 @@
 #include "kernels/common/workspace.h"
 #include "kernels/cuda/blas.h"
 #include "kernels/cuda/epilogue.cuh"
+#include "kernels/cuda/image_index.cuh"
 
 namespace agon::cuda {
 namespace {
@@ -14,59 +15,73 @@ using Direction = ops::Convolution::Direction;
 int64_t map_pixels(const ops::Convolution& op) { return op.batch * op.out_height * op.out_width; }
 int64_t taps(const ops::Convolution& op) { return op.kernel.area() * op.in_channels; }
 
-/// Writes the patches [R, B H' W', Kh Kw Cin] of x, one thread per element.
+/// Writes the patches [R, B H' W', Kh Kw Cin] of x, one thread per pack of channels.
+template <int kWidth>
 struct Im2col {
-  ops::Convolution op;
-  Divisor in_channels, kernel_width, kernel_height, out_width, out_height;
-  float* patches;
-  int64_t size;  // per replica
+  StridedPtr<const float> x;
+  StridedPtr<float> patches;
+  ImageIndexer in, windows;  // `windows` is [B, H', W', Kh Kw Cin]
+  Divisor in_channels, kernel_width;
+  uint32_t stride, pad_height, pad_width;
 
-  __device__ void operator()(int64_t r, uint32_t e) const {
-    // e is a flat index in [B, H', W', Kh, Kw, Cin]. Split off one axis at a time, the innermost first.
-    const auto [flat_tap, channel] = in_channels.divmod(e);
-    const auto [flat_kernel_row, kw] = kernel_width.divmod(flat_tap);
-    const auto [pixel, kh] = kernel_height.divmod(flat_kernel_row);
-    const auto [batch_row, col] = out_width.divmod(pixel);
-    const auto [sample, row] = out_height.divmod(batch_row);
-    const int64_t h = row * op.stride - op.pad.height + kh, w = col * op.stride - op.pad.width + kw;
-    const bool inside = h >= 0 && h < op.height && w >= 0 && w < op.width;
-    patches[r * size + e] =
-        inside ? op.x.at(r)[((sample * op.height + h) * op.width + w) * op.in_channels + channel] : 0.f;
+  __device__ void operator()(int64_t r, uint32_t pack) const {
+    const Coord p = windows.coord(pack * kWidth);
+    const auto [tap, channel] = in_channels.divmod(p.c);
+    const auto [kh, kw] = kernel_width.divmod(tap);
+    const uint32_t h = p.h * stride - pad_height + kh, w = p.w * stride - pad_width + kw;  // wrap around if negative
+    const bool inside = h < in.height() && w < in.width();
+    (inside ? Pack<kWidth>::load(x.at(r) + in.index({p.b, h, w, channel})) : Pack<kWidth>{})
+        .store(patches.at(r) + pack * kWidth);
   }
 };
 
-/// Sums patches into x, one thread per element of x. Each thread visits the windows that contain its element in order,
-/// which is every stride-th tap.
+/// Sums patches into x, one thread per pack of channels of x. Each thread visits the windows that contain its pixel in
+/// order, which is every stride-th tap.
+template <int kWidth>
 struct Col2im {
-  ops::Convolution op;
-  Divisor in_channels, width, height, stride;
-  const float* patches;
-  int64_t size;  // per replica
+  StridedPtr<const float> patches;
   GemmOutput output;
+  ImageIndexer in, windows;
+  Divisor stride;
+  uint32_t kernel_height, kernel_width, pad_height, pad_width;
 
-  __device__ void operator()(int64_t r, uint32_t e) const {
-    // e is a flat index in [B, H, W, Cin].
-    const auto [x_pixel, channel] = in_channels.divmod(e);
-    const auto [batch_row, w] = width.divmod(x_pixel);
-    const auto [sample, h] = height.divmod(batch_row);
-    const float* from = patches + r * size + channel;
-    float sum = 0.f;
-    const auto padded_h = static_cast<uint32_t>(h + op.pad.height), padded_w = static_cast<uint32_t>(w + op.pad.width);
+  __device__ void operator()(int64_t r, uint32_t pack) const {
+    const Coord p = in.coord(pack * kWidth);
+    Pack<kWidth> sums[1] = {};
     // Start at the last window (row, col) that covers this pixel. In each earlier window, its tap is `stride` larger.
-    int64_t row = stride.quotient(padded_h);
-    for (int64_t kh = stride.remainder(padded_h); kh < op.kernel.height && row >= 0; kh += op.stride, --row) {
-      if (row >= op.out_height) continue;
-      int64_t col = stride.quotient(padded_w);
-      for (int64_t kw = stride.remainder(padded_w); kw < op.kernel.width && col >= 0; kw += op.stride, --col) {
-        if (col >= op.out_width) continue;
-        const int64_t pixel = (sample * op.out_height + row) * op.out_width + col;
-        sum += from[((pixel * op.kernel.height + kh) * op.kernel.width + kw) * op.in_channels];
-      }
-    }
-    Pack<1> sums[] = {{sum}};
-    output.store(r, channel, {int64_t{e}}, {1}, /*packed=*/false, sums);
+    // Before the first window, the coordinates wrap around.
+    for (auto [row, kh] = stride.divmod(p.h + pad_height); kh < kernel_height; kh += stride.value(), --row)
+      for (auto [col, kw] = stride.divmod(p.w + pad_width); kw < kernel_width; kw += stride.value(), --col)
+        if (row < windows.height() && col < windows.width()) {
+          const uint32_t element = (kh * kernel_width + kw) * in.channels() + p.c;
+          sums[0] = sums[0] + Pack<kWidth>::load(patches.at(r) + windows.index({p.b, row, col, element}));
+        }
+    output.store(r, p.c, {int64_t{pack} * kWidth}, {kWidth}, /*packed=*/true, sums);
   }
 };
+
+/// Queues the copy of x into `patches`.
+void im2col(Context& context, const ops::Convolution& op, const StridedPtr<float>& patches) {
+  const ImageIndexer in(op.batch, op.height, op.width, op.in_channels);
+  const ImageIndexer windows(op.batch, op.out_height, op.out_width, taps(op));
+  with_width(is_packed(op.x, op.in_channels), [&]<int kWidth>() {
+    launch_each_index(context, op.replicas, windows.size() / kWidth,
+                      Im2col<kWidth>{op.x, patches, in, windows, Divisor(op.in_channels), Divisor(op.kernel.width),
+                                     narrow(op.stride), narrow(op.pad.height), narrow(op.pad.width)});
+  });
+}
+
+/// Queues the sum of the overlapping `patches` into x, with the epilogue.
+void col2im(Context& context, const ops::Convolution& op, const StridedPtr<float>& patches) {
+  const ImageIndexer in(op.batch, op.height, op.width, op.in_channels);
+  const ImageIndexer windows(op.batch, op.out_height, op.out_width, taps(op));
+  const GemmOutput output = output_of(op);
+  with_width(output.packs(op.in_channels), [&]<int kWidth>() {
+    launch_each_index(context, op.replicas, in.size() / kWidth,
+                      Col2im<kWidth>{patches, output, in, windows, Divisor(op.stride), narrow(op.kernel.height),
+                                     narrow(op.kernel.width), narrow(op.pad.height), narrow(op.pad.width)});
+  });
+}
 
 }  // namespace
 
@@ -79,15 +94,9 @@ void convolve_im2col(Context& context, const ops::Convolution& op) {
   if (op.direction == Direction::kInputGrad) {
     // patches = y w^T, and then the overlapping patches are summed into x.
     blas_gemm(context, {R, pixels, taps(op), op.out_channels, false, true, op.y, op.w, patches, false, op.precision});
-    if (!needs_patches) return launch(context, epilogue_of(op));
-    return launch_each_index(context, R, op.batch * op.height * op.width * op.in_channels,
-                             Col2im{op, Divisor(op.in_channels), Divisor(op.width), Divisor(op.height),
-                                    Divisor(op.stride), patches.data, size, output_of(op)});
+    return needs_patches ? col2im(context, op, patches) : launch(context, epilogue_of(op));
   }
-  if (needs_patches)
-    launch_each_index(context, R, size,
-                      Im2col{op, Divisor(op.in_channels), Divisor(op.kernel.width), Divisor(op.kernel.height),
-                             Divisor(op.out_width), Divisor(op.out_height), patches.data, size});
+  if (needs_patches) im2col(context, op, patches);
   // The forward pass is y = patches w, and the weight gradient is w = patches^T y.
   if (op.direction == Direction::kForward)
     blas_gemm(context, {R, pixels, op.out_channels, taps(op), false, false, patches, op.w, op.y, false, op.precision});

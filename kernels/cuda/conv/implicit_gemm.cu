@@ -29,8 +29,6 @@ struct Images {
   }
 };
 
-AGON_DEVICE_INLINE uint32_t narrow(int64_t value) { return static_cast<uint32_t>(value); }
-
 /// Holds the shape and the index arithmetic that all directions share.
 struct Geometry {
   ops::Convolution op;
