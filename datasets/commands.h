@@ -3,8 +3,8 @@
 #include <string>
 #include <vector>
 
+#include "datasets/convert/reader.h"
 #include "datasets/dataset.h"
-#include "datasets/formats/reader.h"
 #include "datasets/partition/partition.h"
 #include "datasets/synthetic/synthetic.h"
 

@@ -3,9 +3,9 @@
 #include <cmath>
 #include <filesystem>
 
-#include "datasets/formats/masks.h"
 #include "datasets/held_out.h"
 #include "datasets/image/image.h"
+#include "datasets/masks.h"
 #include "datasets/partition/shards.h"
 #include "datasets/sites.h"
 #include "engine/distributed/collectives.h"

@@ -7,8 +7,8 @@
 #include <string>
 #include <vector>
 
+#include "datasets/convert/reader.h"
 #include "datasets/dataset.h"
-#include "datasets/formats/reader.h"
 #include "kernels/error.h"
 
 namespace agon {

@@ -5,8 +5,8 @@
 #include <string>
 #include <vector>
 
+#include "datasets/convert/reader.h"
 #include "datasets/dataset.h"
-#include "datasets/formats/reader.h"
 #include "datasets/partition/partition.h"
 #include "datasets/sample_units.h"
 #include "datasets/warnings.h"

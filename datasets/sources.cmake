@@ -1,14 +1,14 @@
 # Lists the sources of datasets/. The top-level CMakeLists.txt makes libraries of them.
 
 set(AGON_CODEC_SOURCES
-    datasets/image/codecs/codec.cpp
-    datasets/image/codecs/decode.cpp
-    datasets/image/codecs/jpeg.cpp
-    datasets/image/codecs/png.cpp)
+    datasets/convert/codecs/codec.cpp
+    datasets/convert/codecs/decode.cpp
+    datasets/convert/codecs/jpeg.cpp
+    datasets/convert/codecs/png.cpp)
 
 set(AGON_IMAGE_SOURCES
-    datasets/duplicates/hash_index.cpp
-    datasets/duplicates/near_duplicates.cpp
+    datasets/convert/split/hash_index.cpp
+    datasets/convert/split/near_duplicates.cpp
     datasets/image/image.cpp
     datasets/image/scatter_plot.cpp
     datasets/synthetic/gaussians.cpp
@@ -16,22 +16,22 @@ set(AGON_IMAGE_SOURCES
     datasets/synthetic/synthetic.cpp)
 
 set(AGON_IMPORT_CODEC_SOURCES
-    datasets/import/codecs/bmp.cpp
-    datasets/import/codecs/codecs.cpp
-    datasets/import/codecs/gif.cpp
-    datasets/import/codecs/pnm.cpp
-    datasets/import/codecs/stb.cpp)
+    datasets/convert/codecs/bmp.cpp
+    datasets/convert/codecs/imported.cpp
+    datasets/convert/codecs/gif.cpp
+    datasets/convert/codecs/pnm.cpp
+    datasets/convert/codecs/stb.cpp)
 
 set(AGON_IMPORT_SOURCES
-    datasets/import/arrays/array_annotations.cpp
-    datasets/import/arrays/array_files.cpp
-    datasets/import/arrays/arrays.cpp
-    datasets/import/arrays/hdf5.cpp
-    datasets/import/layouts/label_tables.cpp
-    datasets/import/masks/coco.cpp
-    datasets/import/masks/mask_decoder.cpp
-    datasets/import/masks/paired_files.cpp
-    datasets/import/steps.cpp)
+    datasets/convert/decode/arrays/array_annotations.cpp
+    datasets/convert/formats/array_files.cpp
+    datasets/convert/decode/arrays/arrays.cpp
+    datasets/convert/decode/arrays/hdf5.cpp
+    datasets/convert/list/label_tables.cpp
+    datasets/convert/decode/masks/coco.cpp
+    datasets/convert/decode/masks/mask_decoder.cpp
+    datasets/convert/decode/masks/paired_files.cpp
+    datasets/convert/register_import.cpp)
 
 set(AGON_DATASET_SOURCES
     datasets/annotations.cpp
@@ -42,23 +42,23 @@ set(AGON_DATASET_SOURCES
     datasets/dataset.cpp
     datasets/finding.cpp
     datasets/float_samples.cpp
-    datasets/formats/archive.cpp
-    datasets/formats/conditions.cpp
-    datasets/formats/links.cpp
-    datasets/formats/masks.cpp
-    datasets/formats/named_array.cpp
-    datasets/formats/npz.cpp
-    datasets/formats/packed.cpp
-    datasets/formats/parallel.cpp
-    datasets/formats/pickle.cpp
-    datasets/formats/reader.cpp
-    datasets/formats/report.cpp
-    datasets/formats/signature.cpp
-    datasets/formats/window.cpp
-    datasets/identifiers.cpp
-    datasets/import_steps.cpp
-    datasets/load.cpp
-    datasets/mixed_folder.cpp
+    datasets/io/archive.cpp
+    datasets/convert/transform/conditions.cpp
+    datasets/convert/list/links.cpp
+    datasets/masks.cpp
+    datasets/io/named_array.cpp
+    datasets/io/npz.cpp
+    datasets/packed.cpp
+    datasets/parallel.cpp
+    datasets/convert/decode/pickle.cpp
+    datasets/convert/reader.cpp
+    datasets/convert/report.cpp
+    datasets/io/signature.cpp
+    datasets/convert/decode/window.cpp
+    datasets/convert/check/identifiers.cpp
+    datasets/convert/import_steps.cpp
+    datasets/convert/load.cpp
+    datasets/convert/check/mixed_folder.cpp
     datasets/partition/diet.cpp
     datasets/partition/dirichlet.cpp
     datasets/partition/iid.cpp
@@ -69,26 +69,26 @@ set(AGON_DATASET_SOURCES
     datasets/partition/shards.cpp
     datasets/partition/skew.cpp
     datasets/pixel_info.cpp
-    datasets/read_options.cpp
+    datasets/convert/read_options.cpp
     datasets/sample_buffer.cpp
     datasets/rounded_statistics.cpp
     datasets/sample_units.cpp
     datasets/sites.cpp
-    datasets/standard/array_source.cpp
-    datasets/standard/celeba.cpp
-    datasets/standard/cifar.cpp
-    datasets/standard/conventions.cpp
-    datasets/standard/doubts.cpp
-    datasets/standard/file_tree.cpp
-    datasets/standard/folder.cpp
-    datasets/standard/idx.cpp
-    datasets/standard/image_files.cpp
-    datasets/standard/index.cpp
-    datasets/standard/inventory.cpp
-    datasets/standard/listing.cpp
-    datasets/standard/looks.cpp
-    datasets/standard/path_pattern.cpp
-    datasets/standard/path_words.cpp
-    datasets/standard/pattern_layout.cpp
-    datasets/standard/table.cpp
-    datasets/standard/unread_files.cpp)
+    datasets/convert/formats/array_source.cpp
+    datasets/convert/formats/celeba.cpp
+    datasets/convert/formats/cifar.cpp
+    datasets/convert/list/conventions.cpp
+    datasets/convert/check/doubts.cpp
+    datasets/convert/list/file_tree.cpp
+    datasets/convert/formats/folder.cpp
+    datasets/convert/formats/idx.cpp
+    datasets/convert/decode/image_files.cpp
+    datasets/convert/list/index.cpp
+    datasets/convert/list/inventory.cpp
+    datasets/convert/list/listing.cpp
+    datasets/convert/list/looks.cpp
+    datasets/convert/list/path_pattern.cpp
+    datasets/convert/list/path_words.cpp
+    datasets/convert/list/pattern_layout.cpp
+    datasets/convert/list/table.cpp
+    datasets/convert/check/unread_files.cpp)

@@ -10,9 +10,9 @@
 #include "algorithms/metrics/classifier.h"
 #include "algorithms/metrics/metrics.h"
 #include "datasets/float_samples.h"
-#include "datasets/formats/masks.h"
-#include "datasets/formats/packed.h"
 #include "datasets/held_out.h"
+#include "datasets/masks.h"
+#include "datasets/packed.h"
 #include "datasets/partition/partitioner.h"
 #include "engine/text.h"
 

@@ -2,7 +2,7 @@
 
 #include <algorithm>
 
-#include "datasets/formats/masks.h"
+#include "datasets/masks.h"
 
 namespace agon {
 

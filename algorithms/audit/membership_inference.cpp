@@ -8,7 +8,7 @@
 
 #include "algorithms/audit/nearest_neighbors.h"
 #include "algorithms/metrics/classifier.h"
-#include "datasets/formats/reader.h"
+#include "datasets/convert/reader.h"
 #include "engine/random.h"
 
 namespace agon {

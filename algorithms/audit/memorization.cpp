@@ -5,8 +5,8 @@
 
 #include "algorithms/audit/feature_search.h"
 #include "algorithms/metrics/classifier.h"
-#include "datasets/duplicates/near_duplicates.h"
-#include "datasets/formats/packed.h"
+#include "datasets/convert/split/near_duplicates.h"
+#include "datasets/packed.h"
 #include "kernels/error.h"
 
 namespace agon {

@@ -5,7 +5,7 @@
 #include <set>
 
 #include "algorithms/metrics/classifier.h"
-#include "datasets/formats/masks.h"
+#include "datasets/masks.h"
 
 namespace agon {
 namespace {

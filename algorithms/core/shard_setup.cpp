@@ -4,7 +4,7 @@
 
 #include "algorithms/core/algorithm.h"
 #include "algorithms/core/options.h"
-#include "datasets/formats/masks.h"
+#include "datasets/masks.h"
 #include "datasets/sites.h"
 #include "kernels/runtime/log.h"
 

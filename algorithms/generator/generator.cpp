@@ -7,7 +7,7 @@
 
 #include "algorithms/generator/teacher.h"
 #include "datasets/dataset.h"
-#include "datasets/formats/masks.h"
+#include "datasets/masks.h"
 #include "engine/diverged.h"
 #include "engine/io/checksum.h"
 #include "engine/nn/graph/model_limits.h"

@@ -3,7 +3,7 @@
 #include <algorithm>
 #include <cmath>
 
-#include "datasets/formats/masks.h"
+#include "datasets/masks.h"
 #include "engine/nn/graph/batched_model.h"
 
 namespace agon {

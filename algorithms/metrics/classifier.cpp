@@ -4,7 +4,7 @@
 #include <cmath>
 #include <numeric>
 
-#include "datasets/formats/reader.h"
+#include "datasets/convert/reader.h"
 #include "engine/autograd/losses.h"
 #include "engine/autograd/tape.h"
 #include "engine/random.h"

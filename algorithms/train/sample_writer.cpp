@@ -8,9 +8,9 @@
 
 #include "algorithms/metrics/extractor.h"
 #include "datasets/float_samples.h"
-#include "datasets/formats/masks.h"
 #include "datasets/image/image.h"
 #include "datasets/image/scatter_plot.h"
+#include "datasets/masks.h"
 #include "engine/diverged.h"
 #include "engine/nn/graph/model_limits.h"
 

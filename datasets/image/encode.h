@@ -3,7 +3,7 @@
 #include <cstdint>
 #include <string>
 
-#include "datasets/image/codecs/samples.h"
+#include "datasets/image/samples.h"
 
 namespace agon {
 

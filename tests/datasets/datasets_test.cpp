@@ -3,16 +3,16 @@
 #include <numeric>
 
 #include "datasets/commands.h"
+#include "datasets/convert/codecs/decode.h"
+#include "datasets/convert/formats/cifar.h"
+#include "datasets/convert/formats/idx.h"
+#include "datasets/convert/import_steps.h"
+#include "datasets/convert/reader.h"
 #include "datasets/dataset.h"
-#include "datasets/formats/archive.h"
-#include "datasets/formats/packed.h"
-#include "datasets/formats/reader.h"
 #include "datasets/held_out.h"
-#include "datasets/image/decode.h"
 #include "datasets/image/image.h"
-#include "datasets/import_steps.h"
-#include "datasets/standard/cifar.h"
-#include "datasets/standard/idx.h"
+#include "datasets/io/archive.h"
+#include "datasets/packed.h"
 #include "datasets/synthetic/synthetic.h"
 #include "tests/support/data_files.h"
 

@@ -1,5 +1,5 @@
 // Compares the approximate search for hashes with the exact one.
-#include "datasets/duplicates/hash_index.h"
+#include "datasets/convert/split/hash_index.h"
 
 #include <gtest/gtest.h>
 

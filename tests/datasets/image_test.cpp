@@ -9,7 +9,7 @@
 
 #include <jpeglib.h>
 
-#include "datasets/image/decode.h"
+#include "datasets/convert/codecs/decode.h"
 #include "engine/io/files.h"
 #include "tests/support/data_files.h"
 

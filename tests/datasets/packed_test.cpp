@@ -1,5 +1,5 @@
 // Tests the packed dataset format: files from other programs, and error messages for invalid ones.
-#include "datasets/formats/packed.h"
+#include "datasets/packed.h"
 #include "datasets/commands.h"
 #include "datasets/dataset.h"
 #include "datasets/held_out.h"

@@ -1,4 +1,4 @@
-#include "datasets/standard/path_pattern.h"
+#include "datasets/convert/list/path_pattern.h"
 
 #include <fmt/ranges.h>
 #include <fnmatch.h>

@@ -2,7 +2,7 @@
 // header of each file, and one for each frame, followed by its samples; an error is a line too.
 #include <nlohmann/json.hpp>
 
-#include "datasets/image/decode.h"
+#include "datasets/convert/codecs/decode.h"
 #include "engine/io/files.h"
 #include "kernels/error.h"
 

@@ -3,7 +3,7 @@
 
 #include "algorithms/core/registry.h"
 #include "datasets/commands.h"
-#include "datasets/formats/packed.h"
+#include "datasets/packed.h"
 #include "engine/comm/threads.h"
 #include "engine/distributed/batch.h"
 #include "engine/text.h"

@@ -6,7 +6,7 @@
 #include <cstdint>
 #include <cstdlib>
 
-#include "datasets/standard/listing.h"
+#include "datasets/convert/list/listing.h"
 #include "kernels/error.h"
 #include "kernels/runtime/log.h"
 

@@ -2,8 +2,8 @@
 #include <cstddef>
 #include <cstdint>
 
-#include "datasets/formats/archive.h"
-#include "datasets/standard/cifar.h"
+#include "datasets/convert/formats/cifar.h"
+#include "datasets/io/archive.h"
 #include "engine/io/checksum.h"
 #include "kernels/error.h"
 

@@ -1,5 +1,5 @@
 // libFuzzer target: any bytes as the COCO annotations of one image.
-#include "datasets/import/masks/coco.h"
+#include "datasets/convert/decode/masks/coco.h"
 #include "kernels/error.h"
 
 extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {

@@ -2,8 +2,8 @@
 #include <cstddef>
 #include <cstdint>
 
-#include "datasets/formats/archive.h"
-#include "datasets/standard/idx.h"
+#include "datasets/convert/formats/idx.h"
+#include "datasets/io/archive.h"
 #include "engine/io/checksum.h"
 #include "kernels/error.h"
 

@@ -3,7 +3,7 @@
 #include <cstdint>
 #include <cstdlib>
 
-#include "datasets/image/decode.h"
+#include "datasets/convert/codecs/decode.h"
 #include "kernels/error.h"
 
 extern "C" int LLVMFuzzerInitialize(int*, char***) {

@@ -3,7 +3,7 @@
 #include <cstddef>
 #include <cstdint>
 
-#include "datasets/standard/listing.h"
+#include "datasets/convert/list/listing.h"
 #include "kernels/error.h"
 #include "kernels/runtime/log.h"
 

@@ -2,8 +2,8 @@
 #include <cstddef>
 #include <cstdint>
 
-#include "datasets/formats/npz.h"
-#include "datasets/import/arrays/arrays.h"
+#include "datasets/convert/decode/arrays/arrays.h"
+#include "datasets/io/npz.h"
 #include "kernels/error.h"
 
 extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {

@@ -2,8 +2,8 @@
 #include <cstddef>
 #include <cstdint>
 
-#include "datasets/formats/pickle.h"
-#include "datasets/import/arrays/arrays.h"
+#include "datasets/convert/decode/arrays/arrays.h"
+#include "datasets/convert/decode/pickle.h"
 #include "kernels/error.h"
 
 extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {

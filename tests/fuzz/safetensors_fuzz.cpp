@@ -4,7 +4,7 @@
 #include <cstdint>
 
 #include "datasets/annotations.h"
-#include "datasets/formats/packed.h"
+#include "datasets/packed.h"
 #include "engine/io/safetensors.h"
 #include "kernels/error.h"
 

@@ -8,8 +8,8 @@
 
 #include "datasets/annotations.h"
 #include "datasets/commands.h"
-#include "datasets/formats/npz.h"
 #include "datasets/image/image.h"
+#include "datasets/io/npz.h"
 #include "engine/io/files.h"
 #include "engine/io/safetensors.h"
 #include "kernels/error.h"

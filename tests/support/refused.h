@@ -9,7 +9,7 @@
 #include <string>
 #include <vector>
 
-#include "datasets/formats/doubt.h"
+#include "datasets/convert/doubt.h"
 #include "kernels/error.h"
 
 namespace agon {

@@ -17,7 +17,7 @@
 #include "algorithms/generator/generator.h"
 #include "algorithms/presets/presets.h"
 #include "algorithms/presets/resolve_settings.h"
-#include "datasets/formats/npz.h"
+#include "datasets/io/npz.h"
 #include "engine/autograd/inference.h"
 #include "engine/config/toml.h"
 #include "engine/io/safetensors.h"

@@ -7,9 +7,9 @@
 #include <filesystem>
 #include <nlohmann/json.hpp>
 
-#include "datasets/formats/packed.h"
-#include "datasets/formats/signature.h"
 #include "datasets/image/encode.h"
+#include "datasets/io/signature.h"
+#include "datasets/packed.h"
 #include "engine/config/toml.h"
 #include "engine/io/files.h"
 #include "engine/io/folder.h"

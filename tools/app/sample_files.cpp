@@ -5,7 +5,7 @@
 
 #include "algorithms/checkpoint/run_files.h"
 #include "algorithms/train/run_folder.h"
-#include "datasets/formats/npz.h"
+#include "datasets/io/npz.h"
 #include "engine/io/files.h"
 #include "engine/io/folder.h"
 #include "engine/io/safetensors.h"

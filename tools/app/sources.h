@@ -9,8 +9,8 @@
 #include "algorithms/generator/generator.h"
 #include "algorithms/plan/plan.h"
 #include "algorithms/train/trainer.h"
+#include "datasets/convert/reader.h"
 #include "datasets/dataset.h"
-#include "datasets/formats/reader.h"
 #include "datasets/sites.h"
 #include "tools/app/frontend.h"
 

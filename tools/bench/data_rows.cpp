@@ -7,7 +7,7 @@
 #include <cstdlib>
 #include <random>
 
-#include "datasets/standard/image_files.h"
+#include "datasets/convert/decode/image_files.h"
 #include "tools/bench/bench.h"
 
 namespace agon::bench {

@@ -11,7 +11,7 @@
 #include <numeric>
 
 #include "algorithms/train/trainer.h"
-#include "datasets/formats/reader.h"
+#include "datasets/convert/reader.h"
 #include "engine/nn/graph/layer_list.h"
 #include "tests/algorithms/metrics/strokes_extractor.h"
 #include "tests/support/data_files.h"

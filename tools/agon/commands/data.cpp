@@ -6,7 +6,7 @@
 
 #include "algorithms/metrics/inception.h"
 #include "datasets/commands.h"
-#include "datasets/formats/packed.h"
+#include "datasets/packed.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 #include "tools/agon/commands/commands.h"

@@ -7,7 +7,7 @@
 
 #include "algorithms/metrics/metrics.h"
 #include "algorithms/metrics/student.h"
-#include "datasets/standard/table.h"
+#include "datasets/convert/list/table.h"
 #include "engine/config/toml.h"
 #include "engine/io/files.h"
 #include "engine/text.h"

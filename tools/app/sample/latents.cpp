@@ -9,7 +9,7 @@
 
 #include "algorithms/generator/projector.h"
 #include "datasets/float_samples.h"
-#include "datasets/formats/npz.h"
+#include "datasets/io/npz.h"
 #include "engine/io/files.h"
 #include "engine/nn/graph/layer_list.h"
 #include "engine/nn/graph/model_hub.h"

@@ -7,13 +7,13 @@
 #include <set>
 
 #include "algorithms/checkpoint/run_files.h"
+#include "datasets/convert/decode/window.h"
+#include "datasets/convert/list/file_tree.h"
 #include "datasets/float_samples.h"
-#include "datasets/formats/packed.h"
-#include "datasets/formats/window.h"
 #include "datasets/held_out.h"
 #include "datasets/image/image.h"
+#include "datasets/packed.h"
 #include "datasets/pixel_text.h"
-#include "datasets/standard/file_tree.h"
 #include "engine/io/files.h"
 #include "engine/io/folder.h"
 #include "engine/io/safetensors.h"

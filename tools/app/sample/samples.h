@@ -5,8 +5,8 @@
 #include <string>
 #include <vector>
 
+#include "datasets/convert/reader.h"
 #include "datasets/dataset.h"
-#include "datasets/formats/reader.h"
 
 namespace agon::app {
 

@@ -4,6 +4,7 @@ option(AGON_PARTS "The default of the option of each part above the core" ON)
 set(AGON_HAS_ALL_PARTS ON)
 
 # agon_part(NAME DESCRIPTION FOLDERS folder... [NEEDS name...]) adds the option. Only check-includes uses the folders.
+# A path without its suffix stands for a source and its header.
 function(agon_part name description)
   cmake_parse_arguments(PARSE_ARGV 2 arg "" "" "FOLDERS;NEEDS")
   option(AGON_${name} "Build ${description}" ${AGON_PARTS})
@@ -18,7 +19,11 @@ function(agon_part name description)
 endfunction()
 
 agon_part(AUTO "automatic settings" FOLDERS algorithms/auto)
-agon_part(IMPORT "further data formats, tables and masks" FOLDERS datasets/import)
+agon_part(IMPORT "further data formats, tables and masks"
+          FOLDERS datasets/convert/register_import datasets/convert/list/label_tables datasets/convert/decode/arrays
+                  datasets/convert/decode/masks datasets/convert/formats/array_files datasets/convert/codecs/imported
+                  datasets/convert/codecs/bmp datasets/convert/codecs/gif datasets/convert/codecs/pnm
+                  datasets/convert/codecs/stb)
 agon_part(PRETRAINED "pretrained models" FOLDERS engine/pretrained)
 agon_part(REPORTS "reports, sweeps and monitoring" FOLDERS tools/app/status tools/report tools/agon/reports)
 agon_part(SITES "runs over sites, and gRPC" FOLDERS engine/comm/grpc engine/comm/tls tools/app/sites tools/agon/sites NEEDS REPORTS)

@@ -6,8 +6,8 @@
 #include <sstream>
 #include <utility>
 
-#include "datasets/formats/masks.h"
 #include "datasets/image/image.h"
+#include "datasets/masks.h"
 #include "engine/io/files.h"
 #include "engine/text.h"
 #include "tools/app/format.h"
