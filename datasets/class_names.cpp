@@ -8,6 +8,9 @@
 #include <map>
 #include <memory>
 
+#include "datasets/name_list.h"
+#include "kernels/error.h"
+
 namespace agon {
 namespace {
 
@@ -152,6 +155,23 @@ std::string class_difference(const std::vector<std::string>& one, const std::str
   return fmt::format(
       "the classes of {} and {} differ: {}; classes are matched by name, so rename those that are the same", one_place,
       other_place, format_list(texts));
+}
+
+void apply_classes(const std::vector<std::string>& classes, const std::string& source, std::vector<int32_t>& labels,
+                   std::vector<std::string>& names) {
+  std::map<std::string, int32_t> numbers;
+  for (const std::string& name : classes) numbers.emplace(name, numbers.size());
+  for (int32_t& label : labels) {
+    const std::string name = names.empty() ? std::to_string(label) : names[label];
+    const auto found = numbers.find(name);
+    if (found == numbers.end())
+      fail(ErrorCode::kData,
+           "expected only the classes {:.300} (--classes), found \"{}\" in {}; list it{}, or remove it",
+           format_list(classes), name, source,
+           quoted_name(name) == name ? "" : " as " + shell_quote(quoted_name(name)));
+    label = found->second;
+  }
+  if (!labels.empty()) names = classes;
 }
 
 }  // namespace agon

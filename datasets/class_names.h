@@ -44,4 +44,9 @@ inline std::vector<std::string> sorted_class_names(const std::set<std::string>& 
   return sorted;
 }
 
+/// Renumbers `labels` for the list `classes`, which replaces `names` (empty: the labels are the names). Throws
+/// Error(kData), naming `source`, if a label's class is not listed.
+void apply_classes(const std::vector<std::string>& classes, const std::string& source, std::vector<int32_t>& labels,
+                   std::vector<std::string>& names);
+
 }  // namespace agon

@@ -3,7 +3,7 @@
 #include <cmath>
 #include <filesystem>
 
-#include "datasets/held_out.h"
+#include "datasets/convert/convert.h"
 #include "datasets/image/image.h"
 #include "datasets/masks.h"
 #include "datasets/partition/shards.h"
@@ -25,12 +25,11 @@ ReadOptions read_options_of(const LoaderOptions& options) {
          options.size, options.channels);
   if (!options.paired.empty() && options.paired != "left" && options.paired != "right" && options.paired != "no")
     fail(ErrorCode::kUsage, "expected left, right or no as `paired`, got {}", options.paired);
-  return {.size = options.size,
-          .channels = options.channels,
-          .masks = options.masks,
-          .paired = options.paired,
-          .images = options.images,
-          .conditions = options.conditions};
+  ReadOptions reading = ListOptions{.images = options.images, .masks = options.masks, .conditions = options.conditions};
+  reading.size = options.size;
+  reading.channels = options.channels;
+  reading.paired = options.paired;
+  return reading;
 }
 
 /// Returns the texts of all workers, padded with spaces to one length. `texts` has one for each local worker.

@@ -108,4 +108,9 @@ Findings parse_findings(const UntrustedJson& list) {
   return findings;
 }
 
+Findings warnings_among(Findings findings) {
+  std::erase_if(findings, [](const Finding& finding) { return finding.severity() != Severity::kWarning; });
+  return findings;
+}
+
 }  // namespace agon

@@ -6,7 +6,9 @@
 #include <numeric>
 #include <set>
 
+#include "datasets/image/image.h"
 #include "datasets/parallel.h"
+#include "datasets/raw_split.h"
 #include "kernels/error.h"
 
 namespace agon {
@@ -108,31 +110,6 @@ std::string foreground_class(std::span<const uint8_t> mask, const std::vector<ui
     if (value > 0 && areas[value] > 0 && (smallest == 0 || areas[value] < areas[smallest])) smallest = value;
   if (smallest == 0) return "background";
   return mask_values.size() == 2 ? "foreground" : fmt::format("foreground {}", smallest);
-}
-
-void label_by_foreground(RawSource& source) {
-  const std::vector<uint8_t>& values = source.train.annotations.mask_values;
-  if (values.empty() || !source.train.labels.empty()) return;
-  std::map<RawSplit*, std::vector<std::string>> names;  // the class name of each image
-  std::set<std::string> classes;
-  for (RawSplit* split : source.splits()) {
-    if (!split->annotations.masks) continue;
-    const int64_t area = split->height * split->width;
-    for (int64_t i = 0; i < split->count; ++i) {
-      names[split].push_back(foreground_class(std::span(*split->annotations.masks).subspan(i * area, area), values));
-      classes.insert(names[split].back());
-    }
-  }
-  for (auto& [split, image_classes] : names) {
-    split->labels.clear();
-    split->class_names.assign(classes.begin(), classes.end());
-    for (const std::string& name : image_classes)
-      split->labels.push_back(static_cast<int32_t>(std::distance(classes.begin(), classes.find(name))));
-  }
-  Findings& findings = source.train.findings;
-  findings.push_back({Finding::kMasks, values.size() > 2
-                                           ? "An image's class is the smallest structure in its mask."
-                                           : "An image's class says whether its mask has any foreground."});
 }
 
 namespace {

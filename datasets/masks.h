@@ -3,7 +3,9 @@
 
 #include <array>
 
-#include "datasets/convert/reader.h"
+#include "datasets/annotations.h"
+#include "datasets/dataset.h"
+#include "datasets/pixel_info.h"
 
 namespace agon {
 
@@ -38,9 +40,6 @@ Annotations resize_masks(Annotations annotations, int64_t height, int64_t width,
 /// in it. Otherwise returns "foreground" if there are only two `mask_values`, and else "foreground V", where V is the
 /// nonzero value that occurs on the fewest pixels.
 std::string foreground_class(std::span<const uint8_t> mask, const std::vector<uint8_t>& mask_values);
-/// Labels each image with the foreground_class() of its mask, if the source has masks and no labels. A generator that
-/// is conditioned on this class cannot drop a rare structure, and can be asked to draw it.
-void label_by_foreground(RawSource& source);
 
 /// Returns true for the names of the classes that label_by_foreground() gives.
 inline bool is_foreground_class(const std::string& name) {

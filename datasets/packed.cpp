@@ -7,7 +7,6 @@
 #include <filesystem>
 #include <nlohmann/json.hpp>
 
-#include "datasets/convert/list/links.h"
 #include "datasets/float_samples.h"
 #include "datasets/warnings.h"
 #include "engine/io/untrusted_json.h"
@@ -177,48 +176,6 @@ void add_description(SafetensorsWriter& writer, const std::string& source, const
 Findings read_findings(const SafetensorsFile& file) {
   if (file.kind() != FileKind::kDataset) return {};
   return parse_findings(UntrustedJson::parse(file.metadata("findings", "[]"), "the findings in " + file.path()));
-}
-
-bool is_packed_file(const std::string& path, const ReadOptions& options) {
-  if (!path.ends_with(".safetensors")) return false;
-  check_not_lfs_pointer(path);
-  const SafetensorsFile file = SafetensorsFile::open(path);
-  if (file.kind() == FileKind::kDataset) return true;
-  // Another program's file counts if all its tensors have the names, types and shapes that agon would write.
-  const auto has_packed_layout = [](const SafeTensor& tensor) {
-    const std::vector<int64_t>& shape = tensor.shape;
-    if (tensor.name == "labels")
-      return shape.size() == 1 && (tensor.dtype == "U8" || tensor.dtype == "I32" || tensor.dtype == "I64");
-    if (tensor.name != "images") return tensor.name == "centers";
-    if (shape.size() != 4) return false;
-    // 8-bit images must be plausible as [N, C, H, W], and floats must be 2D points [N, 2, 1, 1].
-    if (tensor.dtype == "U8") return shape[1] <= 4 || shape[3] > 4 || shape[2] == shape[3];
-    return tensor.dtype == "F32" && shape[1] == 2 && shape[2] == 1 && shape[3] == 1;
-  };
-  return options.labels.empty() && file.contains("images") && std::ranges::all_of(file.tensors(), has_packed_layout);
-}
-
-RawSplit unpacked(const Dataset& data) {
-  RawSplit split{.name = data.name(),
-                 .count = data.count(),
-                 .channels = data.channels(),
-                 .height = data.height(),
-                 .width = data.width(),
-                 .labels = data.labels(),
-                 .class_names = data.class_names(),
-                 .findings = data.findings(),
-                 .pixel_info = data.pixel_info(),
-                 .windows = data.windows(),
-                 .sample_shape = data.sample_shape(),
-                 .annotations = data.annotations()};
-  if (data.conditions()) split.conditions = std::make_shared<RawSplit>(unpacked(*data.conditions()));
-  if (const std::vector<int32_t>& groups = data.annotations().groups; !groups.empty())
-    split.keys = [groups] { return std::vector<uint64_t>(groups.begin(), groups.end()); };
-  split.image = [data, bytes = split.image_bytes()](int64_t index, uint8_t* to) {
-    const uint8_t* samples = data.is_float() ? reinterpret_cast<const uint8_t*>(data.floats()) : data.images();
-    std::copy_n(samples + index * bytes, bytes, to);
-  };
-  return split;
 }
 
 Dataset read_packed(const SafetensorsFile& file, std::shared_ptr<const void> storage) {

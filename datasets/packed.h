@@ -3,16 +3,11 @@
 #include <string>
 #include <vector>
 
-#include "datasets/convert/reader.h"
 #include "datasets/dataset.h"
+#include "datasets/raw_split.h"
 #include "engine/io/safetensors.h"
 
 namespace agon {
-
-/// Returns true if `path` is a packed dataset that agon wrote. Also accepts another program's .safetensors file that
-/// holds only images or 2D points, and their labels, in the same layout, unless options.labels is set. Throws
-/// Error(kData) if the file is malformed.
-bool is_packed_file(const std::string& path, const ReadOptions& options);
 
 /// Memory-maps one split in the packed format, a .safetensors file with `images` U8 or F32 [N, C, H, W], optional
 /// `labels` [N] (I32, U8 or I64), `masks` U8 [N, H, W], `attributes` F32 [N, A], `groups` I32 [N] and `centers` F32
@@ -21,9 +16,6 @@ bool is_packed_file(const std::string& path, const ReadOptions& options);
 Dataset read_packed(const std::string& path);
 /// Reads a packed split from an open file, without verifying checksums. `storage` must keep the file's memory alive.
 Dataset read_packed(const SafetensorsFile& file, std::shared_ptr<const void> storage);
-
-/// Wraps a dataset of images or scaled floats as a RawSplit.
-RawSplit unpacked(const Dataset& data);
 
 /// Writes a dataset atomically in the packed format; with `subset`, only those samples, in that order. `split` is a
 /// description such as "train", and `provenance` that of the generator of synthetic samples. Throws Error(kRun) on

@@ -1,44 +1,20 @@
+// Datasets that belong to sites.
 #pragma once
 
 #include <cstdint>
-#include <memory>
+#include <cstring>
 #include <string>
 #include <vector>
 
-#include "datasets/convert/reader.h"
 #include "datasets/dataset.h"
 #include "datasets/partition/partition.h"
-#include "datasets/sample_units.h"
-#include "datasets/warnings.h"
-#include "engine/nn/graph/tensor.h"
+#include "datasets/pixel_info.h"
+#include "datasets/site_metadata.h"
 
 namespace agon {
 
-/// Describes a site's dataset to the server and the other sites: shapes, names, counts and checksums, but no samples.
-struct DatasetMetadata {
-  std::string site;                           ///< site name
-  int64_t channels = 0;                       ///< C of a sample [C, H, W]
-  int64_t height = 0;                         ///< H
-  int64_t width = 0;                          ///< W
-  bool points = false;                        ///< true: F32 samples; false: U8 images
-  std::vector<std::string> classes;           ///< class names; empty if unlabeled
-  std::vector<std::vector<int64_t>> workers;  ///< sample counts [workers][classes], or [workers][1] if unlabeled
-  uint64_t checksum = 0;                      ///< checksum of all samples; 0 if the site withholds it
-  std::vector<uint64_t> checksums;            ///< [workers], checksum of each worker's samples, or 0
-  SampleUnits units;                          ///< how F32 samples map to the source's values
-  PixelInfo pixels;                           ///< what the values mean
-  AnnotationInfo annotations;                 ///< summary of the masks and attributes
-  WarningKinds warnings;                      ///< kinds of the warnings from reading the data
-  std::optional<Shape> conditions;            ///< shape of the image that is paired with each sample, if any
-
-  /// Serializes the metadata for a join request or a run manifest.
-  std::string to_json() const;
-  /// Parses and validates untrusted output of to_json(). Throws Error(kData) if it is invalid.
-  static DatasetMetadata from_json(const std::string& text);
-};
-
-/// Returns the shape of Dataset::conditions(), if `data` have any.
-std::optional<Shape> condition_shape(const Dataset& data);
+/// Compares the names of sites or of their files in natural order, in which 2 precedes 10.
+inline bool natural_less(const std::string& a, const std::string& b) { return strverscmp(a.c_str(), b.c_str()) < 0; }
 
 /// Holds the data of one site (a client, in federated learning terms).
 struct Site {
@@ -46,18 +22,8 @@ struct Site {
   std::vector<Dataset> data;  ///< one dataset per worker; empty if the site is in another process
 };
 
-/// Loads the site at `path`: a dataset for one worker, or a folder with one packed file per worker, as `agon data
-/// split` writes it. `name` defaults to the name of the file or folder. Throws Error(kData) like load_data().
-Site load_site(const std::string& path, std::string name = "", ReadOptions options = {});
-
 /// Creates a site with one worker per dataset. Throws Error(kData) if the datasets are incompatible.
 Site make_site(const std::string& name, std::vector<Dataset> data);
-
-/// Returns the path of each site in `folder`, one for each file or subfolder. Throws Error(kData) if there is none.
-std::vector<std::string> list_sites(const std::string& folder, const ReadOptions& options);
-
-/// Loads one site from each file or subfolder in `folder`, all into this process. Throws Error(kData) if there is none.
-std::vector<Site> load_sites(const std::string& folder, const ReadOptions& options = {});
 
 /// Combines the sites of a run. Workers are numbered by site name, then by file name, in natural order (2 before 10).
 class Sites {
@@ -105,5 +71,8 @@ PixelInfo released_pixel_info(const DataSource& source);
 /// Logs a warning for each suspicious difference between the sites of `source`, or between them and the evaluation
 /// data: in the meaning of their pixels, or in their class names. Does nothing without sites.
 void warn_about_differences(const DataSource& source);
+
+/// Logs such warnings for the datasets of one site's `workers`, which messages call `places`.
+void warn_about_differences(const std::vector<Dataset>& workers, const std::vector<std::string>& places);
 
 }  // namespace agon

@@ -1,64 +1,25 @@
 # Lists the sources of datasets/. The top-level CMakeLists.txt makes libraries of them.
 
-set(AGON_CODEC_SOURCES
-    datasets/convert/codecs/codec.cpp
-    datasets/convert/codecs/decode.cpp
-    datasets/convert/codecs/jpeg.cpp
-    datasets/convert/codecs/png.cpp)
-
-set(AGON_IMAGE_SOURCES
-    datasets/convert/split/hash_index.cpp
-    datasets/convert/split/near_duplicates.cpp
-    datasets/image/image.cpp
-    datasets/image/scatter_plot.cpp
-    datasets/synthetic/gaussians.cpp
-    datasets/synthetic/strokes.cpp
-    datasets/synthetic/synthetic.cpp)
-
-set(AGON_IMPORT_CODEC_SOURCES
-    datasets/convert/codecs/bmp.cpp
-    datasets/convert/codecs/imported.cpp
-    datasets/convert/codecs/gif.cpp
-    datasets/convert/codecs/pnm.cpp
-    datasets/convert/codecs/stb.cpp)
-
-set(AGON_IMPORT_SOURCES
-    datasets/convert/decode/arrays/array_annotations.cpp
-    datasets/convert/formats/array_files.cpp
-    datasets/convert/decode/arrays/arrays.cpp
-    datasets/convert/decode/arrays/hdf5.cpp
-    datasets/convert/list/label_tables.cpp
-    datasets/convert/decode/masks/coco.cpp
-    datasets/convert/decode/masks/mask_decoder.cpp
-    datasets/convert/decode/masks/paired_files.cpp
-    datasets/convert/register_import.cpp)
-
 set(AGON_DATASET_SOURCES
     datasets/annotations.cpp
     datasets/class_names.cpp
-    datasets/name_list.cpp
     datasets/commands.cpp
+    datasets/concatenate.cpp
     datasets/data_loader.cpp
     datasets/dataset.cpp
     datasets/finding.cpp
     datasets/float_samples.cpp
+    datasets/held_out.cpp
     datasets/io/archive.cpp
-    datasets/convert/transform/conditions.cpp
-    datasets/convert/list/links.cpp
-    datasets/masks.cpp
+    datasets/io/csv_cell.cpp
     datasets/io/named_array.cpp
     datasets/io/npz.cpp
+    datasets/io/signature.cpp
+    datasets/masks.cpp
+    datasets/merge_metadata.cpp
+    datasets/name_list.cpp
     datasets/packed.cpp
     datasets/parallel.cpp
-    datasets/convert/decode/pickle.cpp
-    datasets/convert/reader.cpp
-    datasets/convert/report.cpp
-    datasets/io/signature.cpp
-    datasets/convert/decode/window.cpp
-    datasets/convert/check/identifiers.cpp
-    datasets/convert/import_steps.cpp
-    datasets/convert/load.cpp
-    datasets/convert/check/mixed_folder.cpp
     datasets/partition/diet.cpp
     datasets/partition/dirichlet.cpp
     datasets/partition/iid.cpp
@@ -69,26 +30,106 @@ set(AGON_DATASET_SOURCES
     datasets/partition/shards.cpp
     datasets/partition/skew.cpp
     datasets/pixel_info.cpp
-    datasets/convert/read_options.cpp
-    datasets/sample_buffer.cpp
+    datasets/raw_split.cpp
     datasets/rounded_statistics.cpp
+    datasets/sample_buffer.cpp
     datasets/sample_units.cpp
-    datasets/sites.cpp
+    datasets/site_differences.cpp
+    datasets/site_metadata.cpp
+    datasets/sites.cpp)
+
+set(AGON_IMAGE_SOURCES
+    datasets/convert/split/hash_index.cpp
+    datasets/convert/split/near_duplicates.cpp
+    datasets/image/image.cpp
+    datasets/image/scatter_plot.cpp
+    datasets/synthetic/gaussians.cpp
+    datasets/synthetic/strokes.cpp
+    datasets/synthetic/synthetic.cpp)
+
+set(AGON_CONVERT_SOURCES
+    datasets/convert/check/doubts.cpp
+    datasets/convert/check/identifiers.cpp
+    datasets/convert/check/index_checks.cpp
+    datasets/convert/check/mixed_folder.cpp
+    datasets/convert/check/source_checks.cpp
+    datasets/convert/check/unread_files.cpp
+    datasets/convert/convert.cpp
+    datasets/convert/decode/geometry.cpp
+    datasets/convert/decode/image_files.cpp
+    datasets/convert/decode/image_keys.cpp
+    datasets/convert/decode/image_notes.cpp
+    datasets/convert/decode/image_pixels.cpp
+    datasets/convert/decode/image_selection.cpp
+    datasets/convert/decode/image_set.cpp
+    datasets/convert/decode/image_shape.cpp
+    datasets/convert/decode/image_window.cpp
+    datasets/convert/decode/pickle.cpp
+    datasets/convert/decode/window.cpp
     datasets/convert/formats/array_source.cpp
     datasets/convert/formats/celeba.cpp
     datasets/convert/formats/cifar.cpp
-    datasets/convert/list/conventions.cpp
-    datasets/convert/check/doubts.cpp
-    datasets/convert/list/file_tree.cpp
     datasets/convert/formats/folder.cpp
     datasets/convert/formats/idx.cpp
-    datasets/convert/decode/image_files.cpp
+    datasets/convert/import_steps.cpp
+    datasets/convert/list/array_names.cpp
+    datasets/convert/list/conventions.cpp
+    datasets/convert/list/file_finder.cpp
+    datasets/convert/list/file_kinds.cpp
+    datasets/convert/list/file_tree.cpp
+    datasets/convert/list/identifier_names.cpp
+    datasets/convert/list/image_list.cpp
     datasets/convert/list/index.cpp
+    datasets/convert/list/index_reader.cpp
+    datasets/convert/list/index_writer.cpp
     datasets/convert/list/inventory.cpp
+    datasets/convert/list/links.cpp
     datasets/convert/list/listing.cpp
     datasets/convert/list/looks.cpp
     datasets/convert/list/path_pattern.cpp
     datasets/convert/list/path_words.cpp
     datasets/convert/list/pattern_layout.cpp
     datasets/convert/list/table.cpp
-    datasets/convert/check/unread_files.cpp)
+    datasets/convert/list/table_columns.cpp
+    datasets/convert/load.cpp
+    datasets/convert/load_packed.cpp
+    datasets/convert/load_sites.cpp
+    datasets/convert/read.cpp
+    datasets/convert/read_options.cpp
+    datasets/convert/reader.cpp
+    datasets/convert/report.cpp
+    datasets/convert/source.cpp
+    datasets/convert/split/hold_out.cpp
+    datasets/convert/transform/conditions.cpp
+    datasets/convert/transform/labels.cpp
+    datasets/convert/transform/samples.cpp
+    datasets/convert/write_index.cpp)
+
+set(AGON_CODEC_SOURCES
+    datasets/convert/codecs/codec.cpp
+    datasets/convert/codecs/decode.cpp
+    datasets/convert/codecs/jpeg.cpp
+    datasets/convert/codecs/png.cpp)
+
+set(AGON_IMPORT_SOURCES
+    datasets/convert/decode/arrays/array_annotations.cpp
+    datasets/convert/decode/arrays/array_labels.cpp
+    datasets/convert/decode/arrays/array_roles.cpp
+    datasets/convert/decode/arrays/array_values.cpp
+    datasets/convert/decode/arrays/arrays.cpp
+    datasets/convert/decode/arrays/hdf5.cpp
+    datasets/convert/decode/masks/coco.cpp
+    datasets/convert/decode/masks/mask_decoder.cpp
+    datasets/convert/decode/masks/paired_files.cpp
+    datasets/convert/formats/array_files.cpp
+    datasets/convert/formats/npy_folder.cpp
+    datasets/convert/formats/parquet.cpp
+    datasets/convert/list/label_tables.cpp
+    datasets/convert/register_import.cpp)
+
+set(AGON_IMPORT_CODEC_SOURCES
+    datasets/convert/codecs/bmp.cpp
+    datasets/convert/codecs/gif.cpp
+    datasets/convert/codecs/imported.cpp
+    datasets/convert/codecs/pnm.cpp
+    datasets/convert/codecs/stb.cpp)

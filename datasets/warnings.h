@@ -30,4 +30,7 @@ std::string findings_json(const Findings& findings);
 /// Parses the result of findings_json(). Throws Error(kData) if it is invalid.
 Findings parse_findings(const UntrustedJson& list);
 
+/// Returns the warnings among `findings`.
+Findings warnings_among(Findings findings);
+
 }  // namespace agon

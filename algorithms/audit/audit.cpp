@@ -11,9 +11,8 @@
 #include "algorithms/metrics/metrics.h"
 #include "datasets/float_samples.h"
 #include "datasets/held_out.h"
-#include "datasets/masks.h"
-#include "datasets/packed.h"
 #include "datasets/partition/partitioner.h"
+#include "datasets/raw_split.h"
 #include "engine/text.h"
 
 namespace agon {

@@ -3,6 +3,7 @@
 #include <algorithm>
 
 #include "datasets/masks.h"
+#include "datasets/raw_split.h"
 
 namespace agon {
 

@@ -8,7 +8,7 @@
 
 #include "algorithms/audit/nearest_neighbors.h"
 #include "algorithms/metrics/classifier.h"
-#include "datasets/convert/reader.h"
+#include "datasets/raw_split.h"
 #include "engine/random.h"
 
 namespace agon {

@@ -6,7 +6,7 @@
 #include "algorithms/audit/feature_search.h"
 #include "algorithms/metrics/classifier.h"
 #include "datasets/convert/split/near_duplicates.h"
-#include "datasets/packed.h"
+#include "datasets/raw_split.h"
 #include "kernels/error.h"
 
 namespace agon {

@@ -4,7 +4,7 @@
 
 #include "algorithms/coevolution/coevolution.h"
 #include "algorithms/core/options.h"
-#include "datasets/convert/read_options.h"
+#include "datasets/convert/convert.h"
 #include "engine/distributed/membership.h"
 
 namespace agon {

@@ -1,7 +1,7 @@
 #include "algorithms/core/options.h"
 
 #include "algorithms/core/architectures.h"
-#include "datasets/convert/read_options.h"
+#include "datasets/convert/convert.h"
 #include "engine/nn/graph/layer_list.h"
 #include "engine/nn/graph/network.h"
 #include "engine/text.h"

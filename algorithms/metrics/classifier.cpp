@@ -4,7 +4,7 @@
 #include <cmath>
 #include <numeric>
 
-#include "datasets/convert/reader.h"
+#include "datasets/raw_split.h"
 #include "engine/autograd/losses.h"
 #include "engine/autograd/tape.h"
 #include "engine/random.h"

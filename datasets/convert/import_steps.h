@@ -7,19 +7,21 @@
 
 namespace agon {
 
+struct DecodeOptions;
 struct ImageCodec;
 struct ImageFiles;
 struct Index;
+struct ListOptions;
 struct RawSource;
 struct ReadOptions;
 
 /// Lists the functions that the optional component AGON_IMPORT provides. They are documented in its headers.
 struct ImportSteps {
   RawSource (*read_array_files)(const std::filesystem::path& path, const ReadOptions& options);
-  void (*read_label_tables)(Index& index, const ReadOptions& options);
+  void (*read_label_tables)(Index& index, const ListOptions& options);
   bool (*pair_coco_masks)(Index& index, const std::string& path, const std::string& split);
   RawSource (*read_paired_files)(ImageFiles files, const ReadOptions& options);
-  void (*split_off_masks)(RawSource& source, const ReadOptions& options);
+  void (*split_off_masks)(RawSource& source, const DecodeOptions& options);
   const ImageCodec* (*open_imported_codec)(const std::string& format, std::string& reason);
 };
 

@@ -1,15 +1,16 @@
 // The keys and flags that determine how a dataset is read.
-#include "datasets/convert/read_options.h"
-
 #include <algorithm>
 #include <charconv>
 #include <cmath>
 
 #include "datasets/class_names.h"
+#include "datasets/convert/convert.h"
 #include "datasets/convert/list/path_pattern.h"
 #include "datasets/convert/list/path_words.h"
+#include "datasets/convert/options.h"
 #include "datasets/masks.h"
 #include "datasets/name_list.h"
+#include "engine/config/settings.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 

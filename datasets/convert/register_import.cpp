@@ -1,9 +1,9 @@
 // Registers the steps of reading that the core leaves to this part.
 #include "datasets/convert/codecs/imported.h"
-#include "datasets/convert/decode/arrays/arrays.h"
 #include "datasets/convert/decode/masks/coco.h"
 #include "datasets/convert/decode/masks/mask_decoder.h"
 #include "datasets/convert/decode/masks/paired_files.h"
+#include "datasets/convert/formats/array_files.h"
 #include "datasets/convert/import_steps.h"
 #include "datasets/convert/list/label_tables.h"
 

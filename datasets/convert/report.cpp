@@ -77,9 +77,4 @@ void ReadingReport::add(const std::string& source, const Findings& findings, con
   }
 }
 
-Findings warnings_among(Findings findings) {
-  std::erase_if(findings, [](const Finding& finding) { return finding.severity() != Severity::kWarning; });
-  return findings;
-}
-
 }  // namespace agon

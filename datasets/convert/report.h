@@ -2,7 +2,9 @@
 
 #include <map>
 
-#include "datasets/convert/reader.h"
+#include "datasets/convert/options.h"
+#include "datasets/convert/source.h"
+#include "datasets/finding.h"
 
 namespace agon {
 
@@ -29,8 +31,5 @@ class ReadingReport {
   std::vector<Entry> entries_;
   std::map<std::string, std::vector<std::string>> skipped_;  // by reason
 };
-
-/// Returns the warnings among `findings`.
-Findings warnings_among(Findings findings);
 
 }  // namespace agon

@@ -23,7 +23,7 @@ struct Raster {
   std::string samples;        ///< [frames, height, width, channels], in this machine's byte order
   bool is_generated = false;  ///< a PNG file then says so, as TIFF and NIfTI files always do
   int64_t volumes = 1;        ///< NIfTI: equal parts of the frames, which become its fourth axis
-  int slice_axis = 2;         ///< NIfTI: the axis along which the frames lie; see DecodeOptions
+  int slice_axis = 2;         ///< NIfTI: the axis along which the frames lie; see FrameOptions
   bool compressed = false;    ///< NIfTI: gzip the file
   bool is_plot = false;       ///< PNG: write kPlotSignature
 

@@ -4,15 +4,17 @@
 
 #include "datasets/commands.h"
 #include "datasets/convert/codecs/decode.h"
+#include "datasets/convert/convert.h"
 #include "datasets/convert/formats/cifar.h"
 #include "datasets/convert/formats/idx.h"
 #include "datasets/convert/import_steps.h"
-#include "datasets/convert/reader.h"
+#include "datasets/convert/split/hold_out.h"
 #include "datasets/dataset.h"
 #include "datasets/held_out.h"
 #include "datasets/image/image.h"
 #include "datasets/io/archive.h"
 #include "datasets/packed.h"
+#include "datasets/raw_split.h"
 #include "datasets/synthetic/synthetic.h"
 #include "tests/support/data_files.h"
 
@@ -245,7 +247,7 @@ TEST(Readers, ScaleImagesOfEveryKindToASize) {
   folder.put("test_batch.bin", record);
   const Reader& cifar = reader("cifar10");
   for (const int64_t size : {64, 8, 5}) {
-    const RawSource source = read_raw(cifar, folder.path(), {.size = size});
+    const RawSource source = read_raw(cifar, folder.path(), TransformOptions{.size = size});
     ASSERT_EQ(source.test->height, size);
     const Dataset data = in_memory(source.train);
     ASSERT_EQ(data.values_per_item(), 3 * size * size);
@@ -346,7 +348,7 @@ TEST(Folder, SubFoldersAreClassesAndSplits) {
   const DataSource both = load_data(folder.path(), 1);
   EXPECT_EQ(both.train.channels(), 3);
   EXPECT_EQ(both.train.images()[2 * 24], 70);
-  const RawSource gray = read_raw(reader("folder"), folder.path(), {.channels = 1});
+  const RawSource gray = read_raw(reader("folder"), folder.path(), TransformOptions{.channels = 1});
   EXPECT_EQ(in_memory(gray.train).images()[0], 70);
   EXPECT_EQ(in_memory(*gray.test).images()[0], 18) << "0.299 10 + 0.587 20 + 0.114 30";
 }
@@ -377,7 +379,7 @@ TEST(Folder, SizeScalesTheMiddleSquareAndConvertStreams) {
   for (size_t i = 0; i < stripes.size(); ++i) stripes[i] = static_cast<uint8_t>(i % 24 / 8 * 100);
   write_png(folder / "a.png", stripes.data(), 8, 24, 1);
   put_image(folder / "b.png", 5, 9, {77});
-  convert("folder", folder.path(), folder / "out.safetensors", {.size = 4});
+  convert("folder", folder.path(), folder / "out.safetensors", TransformOptions{.size = 4});
   const Dataset data = load_data(folder / "out.safetensors", 1).train;
   ASSERT_EQ(data.count(), 2);
   EXPECT_EQ(data.classes(), 0);
@@ -428,7 +430,8 @@ TEST(Folder, BadFoldersAreRefused) {
       {"text named png", load("text"), folder / "text/a.png"},
       {"a truncated image", load("cut"), folder / "cut/a.png"},
       {"a huge image in 41 bytes", load("bomb"), "impossible"},
-      {"an absurd size", [&] { convert("folder", folder / "sizes", folder / "o.safetensors", {.size = 1 << 20}); },
+      {"an absurd size",
+       [&] { convert("folder", folder / "sizes", folder / "o.safetensors", TransformOptions{.size = 1 << 20}); },
        "size from 1 to", ErrorCode::kUsage},
   });
   EXPECT_FALSE(fs::exists(folder / "o.safetensors"));
@@ -439,20 +442,22 @@ TEST(Celeba, AttributesBecomeLabels) {
   put_image(folder / "img_align_celeba/000001.png", 20, 16, {9, 9, 9});
   put_image(folder / "img_align_celeba/000002.png", 20, 16, {8, 8, 8});
   folder.put("list_attr_celeba.txt", "2\nMale Smiling Young\n000001.jpg -1  1 -1\n000002.jpg  1 -1 -1\n");
-  const auto read = [&](const ReadOptions& options) {
+  const auto read = [&](const std::string& attribute) {
+    ReadOptions options = ListOptions{.labels = attribute};
+    options.size = 8;
     return in_memory(reader("celeba").read(folder.path(), options).train);
   };
   EXPECT_EQ(load_data(folder.path(), 1).train.classes(), 0);
   EXPECT_EQ(load_data(folder.path(), 1).train.height(), 128);
   EXPECT_EQ(load_data(folder / "img_align_celeba/", 1).train.height(), 128);
-  const Dataset smiling = read({.size = 8, .labels = "Smiling"});
+  const Dataset smiling = read("Smiling");
   EXPECT_EQ(smiling.labels(), (std::vector<int32_t>{1, 0}));
   EXPECT_EQ(smiling.class_names(), (std::vector<std::string>{"not Smiling", "Smiling"}));
   EXPECT_EQ(smiling.width(), 8);
   fs::remove(folder / "list_attr_celeba.txt");
   const auto labels = [&](const std::string& list, const std::string& attribute) {
     folder.put("list_attr_celeba.csv", list);
-    return read({.size = 8, .labels = attribute}).labels();
+    return read(attribute).labels();
   };
   for (const char* list :
        {"image_id,Male,Smiling\n000001.png,1,-1\n000002.png,-1,1\n",
@@ -461,7 +466,7 @@ TEST(Celeba, AttributesBecomeLabels) {
   expect_refused({
       {"an empty field", [&] { labels("file,Male,Smiling\n000001.png,,0\n000002.png,0,1\n", "Male"); },
        "expected 1 or -1"},
-      {"unknown attribute", [&] { read({.labels = "Smilling"}); }, "did you mean \"Smiling\""},
+      {"unknown attribute", [&] { read("Smilling"); }, "did you mean \"Smiling\""},
       {"an image without a line", [&] { labels("1\nMale\n000001.png 1\n", "Male"); }, "no line for 000002.png"},
       {"a line without the value", [&] { labels("2\nMale Smiling\n000001.png 1\n", "Smiling"); }, "expected 1 or -1"},
   });
@@ -487,22 +492,23 @@ TEST(WithoutImport, DataAreReadAlikeOrTheOptionIsNamed) {
   const std::shared_ptr<void> restore(nullptr, [&](void*) { import_steps() = steps; });
   EXPECT_EQ(read("faces")().checksum(), faces.checksum());
   EXPECT_EQ(read("faces")().class_names(), (std::vector<std::string>{"bare", "mask"}));
-  EXPECT_EQ(read("table", {.labels = "none"})().count(), 3);
+  EXPECT_EQ(read("table", ListOptions{.labels = "none"})().count(), 3);
   EXPECT_EQ(read("table/labels.csv")().classes(), 2);
-  EXPECT_EQ(read("pairs", {.masks = "none"})().count(), 3);
-  EXPECT_EQ(read("faces", {.images = "bare/*"})().count(), 3);
+  EXPECT_EQ(read("pairs", ListOptions{.masks = "none"})().count(), 3);
+  EXPECT_EQ(read("faces", ListOptions{.images = "bare/*"})().count(), 3);
   convert("", folder / "faces", folder / "a.safetensors");
-  convert("", folder / "a.safetensors", folder / "b.safetensors", {.size = 2});
+  convert("", folder / "a.safetensors", folder / "b.safetensors", TransformOptions{.size = 2});
   EXPECT_EQ(read("b.safetensors")().height(), 2);
   constexpr const char* kOption = "AGON_IMPORT";
   expect_refused({
-      {"a table of labels", read("table", {.labels = "labels.csv"}), kOption, ErrorCode::kUsage},
-      {"a column of groups", read("faces", {.group_column = "patient"}), kOption, ErrorCode::kUsage},
-      {"attributes", read("faces", {.attributes = "age"}), kOption, ErrorCode::kUsage},
+      {"a table of labels", read("table", ListOptions{.labels = "labels.csv"}), kOption, ErrorCode::kUsage},
+      {"a column of groups", read("faces", ListOptions{.group_column = "patient"}), kOption, ErrorCode::kUsage},
+      {"attributes", read("faces", ListOptions{.attributes = "age"}), kOption, ErrorCode::kUsage},
       {"masks", read("pairs"), kOption, ErrorCode::kUsage},
-      {"patterns of masks", read("faces", {.masks = "mask/*", .images = "bare/*"}), kOption, ErrorCode::kUsage},
-      {"a channel of masks", read("faces", {.masks = "last-channel"}), kOption, ErrorCode::kUsage},
-      {"another codec, which is no bad file", read("pnm", {.skip_bad = true}), kOption, ErrorCode::kUsage},
+      {"patterns of masks", read("faces", ListOptions{.images = "bare/*", .masks = "mask/*"}), kOption,
+       ErrorCode::kUsage},
+      {"a channel of masks", read("faces", ListOptions{.masks = "last-channel"}), kOption, ErrorCode::kUsage},
+      {"another codec, which is no bad file", read("pnm", ListOptions{.skip_bad = true}), kOption, ErrorCode::kUsage},
       {"arrays", read("x.npz"), kOption, ErrorCode::kUsage},
       {"an unknown format", read("x.bin"), kOption},
   });
@@ -523,7 +529,8 @@ TEST(Convert, RefusesWhatWouldSurpriseLater) {
       {"a label that is no digit", [&] { convert("mnist", folder / "eleven", folder / "m.safetensors"); },
        "labels from 0 to 9"},
       {"an image that is cut", [&] { convert("folder", folder / "cut", folder / "x.safetensors"); }, "cut/train"},
-      {"a size below nothing", [&] { convert("celeba", folder / "cut", folder / "x.safetensors", {.size = -5}); },
+      {"a size below nothing",
+       [&] { convert("celeba", folder / "cut", folder / "x.safetensors", TransformOptions{.size = -5}); },
        "pixels, got -5", ErrorCode::kUsage},
       {"unknown kind", [&] { convert("mnst", folder.path(), folder / "x.safetensors"); }, "\"mnist\"",
        ErrorCode::kUsage},
@@ -713,7 +720,7 @@ TEST(RealData, CelebaPart) {
   const ScratchFolder folder;
   const std::string path = real_data("celeba-part");
   if (path.empty()) GTEST_SKIP() << "needs a dataset: no part of CelebA in $AGON_DATA";
-  convert("celeba", path, folder / "c.safetensors", {.size = 32});
+  convert("celeba", path, folder / "c.safetensors", TransformOptions{.size = 32});
   const Dataset data = load_data(folder / "c.safetensors", 1).train;
   EXPECT_NEAR(data.count(), 900, 30);  // a hash holds out about a tenth
   EXPECT_EQ(data.channels(), 3);

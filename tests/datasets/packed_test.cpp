@@ -1,8 +1,7 @@
 // Tests the packed dataset format: files from other programs, and error messages for invalid ones.
 #include "datasets/packed.h"
-#include "datasets/commands.h"
+#include "datasets/convert/convert.h"
 #include "datasets/dataset.h"
-#include "datasets/held_out.h"
 #include "engine/io/checksum.h"
 #include "engine/io/safetensors.h"
 #include "tests/support/data_files.h"
@@ -55,7 +54,7 @@ TEST(Packed, PixelInfoIsKeptAndNotesMeanNothing) {
                           .pixel_info = info}),
                  "train");
   };
-  const auto at_site = [&] { return load_data(path, 1, {.data_dependent = false}).train; };
+  const auto at_site = [&] { return load_data(path, 1, ListOptions{.data_dependent = false}).train; };
   const PixelInfo all{
       Window{-0.1, 400}, true, true, Window{3, 3}, Resize::kPad, 0, 5, 6, true, 7.5, "a", "b", "c", "d", "e", "f", "g"};
   write(all, "Nothing.");

@@ -27,7 +27,7 @@ void print_frame(const agon::Frame& frame) {
 }  // namespace
 
 int main(int count, char** arguments) {
-  const agon::DecodeOptions options{.slice_axis = std::stoi(arguments[1])};
+  const agon::FrameOptions options{.slice_axis = std::stoi(arguments[1])};
   for (int i = 2; i < count; ++i) {
     const std::string path = arguments[i];
     try {

@@ -1,10 +1,10 @@
 // The built-in datasets.
 #include "datasets/synthetic/synthetic.h"
+#include "datasets/convert/convert.h"
 
 #include <cmath>
 #include <cstring>
 
-#include "datasets/commands.h"
 #include "datasets/dataset.h"
 #include "tests/support/data_files.h"
 

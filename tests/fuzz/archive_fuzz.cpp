@@ -6,7 +6,8 @@
 #include <cstdint>
 #include <cstdlib>
 
-#include "datasets/convert/list/listing.h"
+#include "datasets/convert/formats/folder.h"
+#include "datasets/convert/list/file_tree.h"
 #include "kernels/error.h"
 #include "kernels/runtime/log.h"
 

@@ -1,5 +1,6 @@
 // libFuzzer target: any bytes as the COCO annotations of one image.
 #include "datasets/convert/decode/masks/coco.h"
+#include "datasets/convert/list/image_list.h"
 #include "kernels/error.h"
 
 extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {

@@ -14,7 +14,7 @@ extern "C" int LLVMFuzzerInitialize(int*, char***) {
 extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
   constexpr int64_t kMaxPixels = 1 << 20;  // larger images only slow the search down
   const std::span bytes(reinterpret_cast<const std::byte*>(data), size);
-  const agon::DecodeOptions options{.slice_axis = static_cast<int>(size % 3)};
+  const agon::FrameOptions options{.slice_axis = static_cast<int>(size % 3)};
   try {
     const agon::ImageHeader header = agon::read_image_header(bytes, "fuzzed", options);
     if (header.frames * header.height * header.width > kMaxPixels) return 0;

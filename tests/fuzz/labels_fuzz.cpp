@@ -3,7 +3,12 @@
 #include <cstddef>
 #include <cstdint>
 
-#include "datasets/convert/list/listing.h"
+#include "datasets/convert/convert.h"
+#include "datasets/convert/formats/folder.h"
+#include "datasets/convert/list/file_tree.h"
+#include "datasets/convert/list/image_list.h"
+#include "datasets/convert/list/index_reader.h"
+#include "datasets/io/archive.h"
 #include "kernels/error.h"
 #include "kernels/runtime/log.h"
 
@@ -17,10 +22,10 @@ extern "C" int LLVMFuzzerTestOneInput(const uint8_t* data, size_t size) {
                               return agon::FileBytes{std::as_bytes(std::span(data + 1, size - 1))};
                             }};
   try {
-    const agon::ReadOptions options{.skip_bad = (data[0] & 4) != 0,
-                                    .labels = data[0] & 8 ? name + ":label" : "",
+    const agon::ListOptions options{.labels = data[0] & 8 ? name + ":label" : "",
                                     .group_column = data[0] & 16 ? "patient" : "",
-                                    .site_column = data[0] & 32 ? "patient" : ""};
+                                    .site_column = data[0] & 32 ? "patient" : "",
+                                    .skip_bad = (data[0] & 4) != 0};
     agon::image_files_of(
         data[0] & 64 ? agon::parse_index(agon::read_table(tree, name), tree, options) : agon::make_index(tree, options),
         options);

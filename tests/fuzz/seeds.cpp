@@ -7,7 +7,7 @@
 #include <vector>
 
 #include "datasets/annotations.h"
-#include "datasets/commands.h"
+#include "datasets/convert/convert.h"
 #include "datasets/image/image.h"
 #include "datasets/io/npz.h"
 #include "engine/io/files.h"

@@ -9,7 +9,7 @@
 #include <string>
 #include <vector>
 
-#include "datasets/convert/doubt.h"
+#include "datasets/convert/convert.h"
 #include "kernels/error.h"
 
 namespace agon {

@@ -9,8 +9,9 @@
 #include "algorithms/generator/generator.h"
 #include "algorithms/plan/plan.h"
 #include "algorithms/train/trainer.h"
-#include "datasets/convert/reader.h"
+#include "datasets/convert/convert.h"
 #include "datasets/dataset.h"
+#include "datasets/site_metadata.h"
 #include "datasets/sites.h"
 #include "tools/app/frontend.h"
 

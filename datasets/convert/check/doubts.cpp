@@ -4,6 +4,8 @@
 
 #include "datasets/class_names.h"
 #include "datasets/convert/list/conventions.h"
+#include "datasets/convert/list/path_words.h"
+#include "datasets/convert/options.h"
 
 namespace agon {
 namespace {

@@ -4,6 +4,7 @@
 
 #include "datasets/convert/list/index.h"
 #include "datasets/convert/list/looks.h"
+#include "datasets/convert/options.h"
 
 namespace agon {
 
@@ -15,18 +16,6 @@ void find_doubts(Index& index, const ReadOptions& options, bool compares_images)
 void note_unread_names(Index& index, const ReadOptions& options);
 
 /// Appends a message to index.doubts for unread archives, tables, lists and annotations in Index::other_files.
-void doubt_other_files(Index& index, const ReadOptions& options);
-
-/// Returns true for documentation, licenses, checksums, code, and what cameras and file managers leave.
-bool is_harmless(const std::string& path);
-/// Returns true if `path` has the suffix of an archive, also of one that agon cannot read.
-bool is_archive_name(const std::string& path);
-/// Returns true if `path` is a JSON file with the keys of COCO's annotations.
-bool is_coco_file(const FileTree& tree, const std::string& path);
-
-/// Describes a file that is no image: its format, or its first line.
-std::string file_description(const FileTree& tree, const std::string& path);
-/// Returns a line of advice for each format that `descriptions` name and that agon cannot read as it is.
-std::string unreadable_file_advice(const std::string& descriptions);
+void doubt_other_files(Index& index, const ListOptions& options);
 
 }  // namespace agon

@@ -2,18 +2,14 @@
 // ranges. No rule finds every identifier, so commands also show these names before they send or release them.
 #pragma once
 
-#include "datasets/convert/reader.h"
+#include "datasets/convert/options.h"
+#include "datasets/raw_split.h"
 
 namespace agon {
-
-/// Returns true if a column or an array is named like an identifier of people, such as patient_name or MRN.
-bool names_patients(const std::string& name);
-/// Throws Error(kData) if a column or an array in `source` names_patients(), or is called just "name" or "id".
-void check_not_identifier(const std::string& name, const std::string& source);
 
 /// Throws Error(kData) if the classes, sites or attributes of `split` would identify patients: if many values belong to
 /// a single patient each, or if an attribute looks like a record number. Without groups, each image counts as a
 /// patient. Adds a warning if many values are rare. Classes that --classes lists are not checked.
-void check_for_identifiers(RawSplit& split, const ReadOptions& options);
+void check_for_identifiers(RawSplit& split, const ListOptions& options);
 
 }  // namespace agon

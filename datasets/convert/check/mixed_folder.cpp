@@ -3,9 +3,10 @@
 #include <algorithm>
 #include <set>
 
-#include "datasets/convert/formats/array_source.h"
+#include "datasets/convert/list/array_names.h"
+#include "datasets/convert/list/file_kinds.h"
 #include "datasets/convert/list/inventory.h"
-#include "datasets/convert/list/listing.h"
+#include "datasets/convert/reader.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 
@@ -14,12 +15,12 @@ namespace {
 
 namespace fs = std::filesystem;
 
-/// Counts the image files and the .npy files in the folder `path` that reading it in the format `kind` may leave out.
+/// Counts the image files and the .npy files in a folder that reading it in the format `kind` may leave out.
 /// Generated samples do not count. Returns {images, arrays}.
-std::pair<int64_t, int64_t> count_sample_files(const fs::path& path, const std::string& kind) {
-  const FileTree tree = open_file_tree(path);
+std::pair<int64_t, int64_t> count_sample_files(const SourceFiles& files, const std::string& kind) {
+  const FileTree& tree = files.tree();
   const bool is_celeba_image_folder =
-      fs::absolute(path / "").lexically_normal().parent_path().filename() == "img_align_celeba";
+      fs::absolute(files.path() / "").lexically_normal().parent_path().filename() == "img_align_celeba";
   int64_t images = 0, arrays = 0;
   for (const FileTree::File& file : tree.files) try {
       // The format "folder" reads all images, so it is not worth opening each to look for a signature.
@@ -51,9 +52,9 @@ bool is_rival_format(const std::string& other, const std::string& kind) {
 
 }  // namespace
 
-OtherData find_other_data(const fs::path& path, const std::string& kind) {
-  if (std::error_code ignored; kind.empty() || !fs::is_directory(path, ignored)) return {};
-  const auto [images, arrays] = count_sample_files(path, kind);
+OtherData find_other_data(const SourceFiles& files, const std::string& kind) {
+  if (std::error_code ignored; kind.empty() || !fs::is_directory(files.path(), ignored)) return {};
+  const auto [images, arrays] = count_sample_files(files, kind);
   OtherData other;
   std::vector<std::string> found;
   if (kind != "folder" && images > 0) {
@@ -70,25 +71,25 @@ OtherData find_other_data(const fs::path& path, const std::string& kind) {
     other.samples += arrays;
   }
   for (const Reader& format : readers())
-    if (is_rival_format(format.kind, kind) && format.recognizes(path))
+    if (is_rival_format(format.kind, kind) && format.recognizes(files))
       found.push_back("data in the format " + format.kind);
   if (!found.empty())
     other.message = fmt::format("reading it in the format {} leaves out {}", kind, format_list(found));
   return other;
 }
 
-void check_not_unreadable_folder(const fs::path& path) {
-  if (!fs::is_directory(path)) return;
+void check_not_unreadable_folder(const SourceFiles& files) {
+  if (!fs::is_directory(files.path())) return;
   fail(ErrorCode::kData,
        "cannot detect the data format of {}, which has no images; agon data convert --help lists the formats. {}",
-       path.string(), inventory_text(open_file_tree(path)));
+       files.path().string(), inventory_text(files.tree()));
 }
 
-void fail_mixed_folder(const fs::path& path, const OtherData& other) {
+void fail_mixed_folder(const SourceFiles& files, const OtherData& other) {
   fail(ErrorCode::kData,
        "expected data in one format in {}, but {}; move what does not belong out of the folder, or pass the file or "
        "sub-folder that you mean{}",
-       path.string(), other.message, other.samples > 1 ? ". " + inventory_text(open_file_tree(path)) : "");
+       files.path().string(), other.message, other.samples > 1 ? ". " + inventory_text(files.tree()) : "");
 }
 
 }  // namespace agon

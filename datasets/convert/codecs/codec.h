@@ -21,13 +21,13 @@ constexpr int64_t kMaxFrames = 1 << 20;
 /// that returns true, calls emit() for each frame.
 class DecodeJob {
  public:
-  DecodeJob(std::string_view format, std::string_view file, const std::string& path, const DecodeOptions& options,
+  DecodeJob(std::string_view format, std::string_view file, const std::string& path, const FrameOptions& options,
             const std::function<void(Frame&)>* take)
       : format_(format), file_(file), path_(path), options_(options), take_(take) {}
 
   std::string_view file() const { return file_; }
   const std::string& path() const { return path_; }
-  const DecodeOptions& options() const { return options_; }
+  const FrameOptions& options() const { return options_; }
   /// Returns true if the caller wants the frames, not only the header.
   bool wants_frames() const { return take_ != nullptr; }
   /// Returns the header that start() was given, after orientation.
@@ -50,7 +50,7 @@ class DecodeJob {
   std::string_view format_;
   std::string_view file_;
   const std::string& path_;
-  const DecodeOptions& options_;
+  const FrameOptions& options_;
   const std::function<void(Frame&)>* take_;
   ImageHeader header_;
   int orientation_ = 1;

@@ -112,7 +112,7 @@ const ImageCodec* open_codec(const ImageFormat& format, const std::string& task,
 
 /// Detects the format of `file`, runs its codec, and returns the header. Passes the frames to `take`, or reads only the
 /// header if `take` is null. Throws Error(kData) if the format is unknown or cannot be read.
-ImageHeader run_codec(std::span<const std::byte> file, const std::string& path, const DecodeOptions& options,
+ImageHeader run_codec(std::span<const std::byte> file, const std::string& path, const FrameOptions& options,
                       const std::function<void(Frame&)>* take) {
   const ImageFormat* format = find_image_format(file);
   if (!format)
@@ -135,11 +135,11 @@ std::string image_format(std::span<const std::byte> prefix) {
   return format ? format->name : "";
 }
 
-ImageHeader read_image_header(std::span<const std::byte> file, const std::string& path, const DecodeOptions& options) {
+ImageHeader read_image_header(std::span<const std::byte> file, const std::string& path, const FrameOptions& options) {
   return run_codec(file, path, options, nullptr);
 }
 
-void decode_frames(std::span<const std::byte> file, const std::string& path, const DecodeOptions& options,
+void decode_frames(std::span<const std::byte> file, const std::string& path, const FrameOptions& options,
                    const std::function<void(Frame&)>& take) {
   run_codec(file, path, options, &take);
 }

@@ -17,7 +17,7 @@
 namespace agon {
 
 /// Holds the options of decode_frames().
-struct DecodeOptions {
+struct FrameOptions {
   int slice_axis = 2;  ///< NIfTI: the axis along which a volume is cut into frames
   /// Divides the frames' height and width by 1, 2, 4 or 8, rounding up. Needs an ImageHeader::reducible_from.
   int reduction = 1;
@@ -46,7 +46,7 @@ struct ImageHeader {
   std::optional<std::array<std::array<double, 4>, 3>> affine;
   bool has_bands = false;  ///< there may be any number of `channels`, and none is alpha, as in multispectral images
   int64_t stacked = 1;     ///< each run of this many gray frames holds the channels of one image, as in ImageJ
-  /// Is the offset of the compressed pixels, in bytes, if the file supports DecodeOptions::reduction (JPEG); else 0.
+  /// Is the offset of the compressed pixels, in bytes, if the file supports FrameOptions::reduction (JPEG); else 0.
   size_t reducible_from = 0;
   bool flips_rows = false;          ///< the EXIF orientation reverses the order of the frame's rows
   bool flips_columns = false;       ///< the EXIF orientation reverses the order of the frame's columns
@@ -74,12 +74,12 @@ std::string image_format(std::span<const std::byte> prefix);
 /// Reads the header of an image file. Thread-safe. Throws Error(kData), naming `path`, if the format is unknown or
 /// unsupported, or if the header is invalid or implausible for the file's length.
 ImageHeader read_image_header(std::span<const std::byte> file, const std::string& path,
-                              const DecodeOptions& options = {});
+                              const FrameOptions& options = {});
 
 /// Decodes an image file and passes its frames to `take` in order. Applies the EXIF orientation and ignores gamma, as
 /// Pillow with ImageOps.exif_transpose() does. Thread-safe. Throws Error(kData), naming `path`, if the file is
 /// truncated or corrupt.
-void decode_frames(std::span<const std::byte> file, const std::string& path, const DecodeOptions& options,
+void decode_frames(std::span<const std::byte> file, const std::string& path, const FrameOptions& options,
                    const std::function<void(Frame&)>& take);
 
 /// Returns the name of each format that agon can decode, with the library that does it or the reason why it is missing.

@@ -147,7 +147,7 @@ Frame to_frame(std::string& voxels, const Nifti& nifti, bool is_high_depth) {
 /// Returns the volume's axes that become the rows and the columns of a slice along `axis`, as in numpy.take().
 std::pair<int, int> plane_axes(int axis) { return {axis == 0 ? 1 : 0, axis == 2 ? 1 : 2}; }
 
-/// Implements ImageCodec::decode for NIfTI. Each slice along DecodeOptions::slice_axis becomes a frame.
+/// Implements ImageCodec::decode for NIfTI. Each slice along FrameOptions::slice_axis becomes a frame.
 void decode(DecodeJob& job) {
   const int axis = job.options().slice_axis;
   if (axis < 0 || axis > 2) fail(ErrorCode::kUsage, "expected a slice axis of 0, 1 or 2, got {}", axis);

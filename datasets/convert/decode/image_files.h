@@ -1,65 +1,16 @@
+// Turns a list of image files into a dataset. Headers are read first, and pixels are decoded on demand. Files are
+// decoded ahead only to find all bad ones, to choose the held-out ones or a window, or to look for transparency.
 #pragma once
 
-#include <cstdint>
-#include <functional>
-#include <memory>
-#include <span>
-#include <string>
-#include <vector>
-
-#include "datasets/convert/reader.h"
-#include "datasets/io/archive.h"
+#include "datasets/convert/list/image_list.h"
+#include "datasets/convert/options.h"
+#include "datasets/convert/source.h"
 
 namespace agon {
 
-/// Explains to the user why a file with ImageHeader::has_burned_in_text is left out.
-inline constexpr const char* kBurnedInReason =
-    "declares identifying text that is burned into the pixels; --keep-burned-in-text keeps it";
-
-/// Lists the image files of a dataset, in a folder or in an archive.
-struct ImageFiles {
-  struct Entry {
-    std::string name;                         ///< path, for messages and for `read`
-    int32_t label = -1;                       ///< index into `class_names`; -1: unlabeled
-    uint64_t group = 0;                       ///< hash of the name of its group, such as a patient; 0: none
-    bool group_is_stated = false;             ///< `group` comes from a table or a pattern, and is not a guess
-    int32_t site = -1;                        ///< index into `site_names`; -1: none
-    std::vector<float> attributes = {};       ///< one for each of `attribute_names`, or none
-    std::string mask = {};                    ///< path of its mask; empty: none
-    std::string condition = {};               ///< path of its condition; empty: none
-    std::vector<std::string> contrasts = {};  ///< paths of the files that hold its further channels
-  };
-  std::string name;  ///< the source, for messages
-  std::vector<Entry> train;
-  std::vector<Entry> test;
-  std::vector<std::string> class_names;
-  std::vector<std::string> site_names;
-  std::function<FileBytes(const std::string& name)> read;  ///< thread-safe; throws Error(kData)
-  std::vector<SkippedFile> skipped;                        ///< files that the listing left out
-  Findings findings;
-  std::vector<std::string> attribute_names;
-  bool groups_are_given = false;  ///< the user has stated the groups, so they override DICOM's PatientID
-  PixelInfo pixel_info;           ///< what the layout says about the pixels
-  int64_t volumes = 1;            ///< equal parts into which the frames of each file are divided
-  int64_t volume = 0;             ///< index of the one among these parts that is read
-  std::string class_pattern;      ///< the path pattern by which folders became classes; else empty
-};
-
-/// Returns the per-image attributes, groups and sites for `entries`, where entry i yields frames[i] images. The images
-/// of an entry without a group form a group of their own. `files` supplies the names of attributes and sites.
-Annotations annotations_of(const ImageFiles& files, std::span<const ImageFiles::Entry> entries,
-                           const std::vector<int64_t>& frames);
-
-/// Summarizes `errors` for a message: one line for each frequent cause, with a count and an example. Each line begins
-/// with a line break.
-std::string errors_by_cause(const std::vector<SkippedFile>& errors);
-
-/// Returns a warning if a group, such as a patient, occurs in both splits. The sets hold group keys; 0 means no group.
-Findings shared_group_warnings(const std::set<uint64_t>& train, std::set<uint64_t> test);
-
-/// Creates the splits of a dataset from its image files, with one image per frame, and applies the window, size and
-/// channels of `options`. Throws Error(kData), with an example of each kind of bad file, unless options.skip_bad is
-/// set.
-RawSource read_image_files(ImageFiles files, const ReadOptions& options);
+/// Creates the splits of a dataset from its image files, with one image per frame. Images get the size and the channels
+/// of `shape` while they are decoded. Throws Error(kData), with an example of each kind of bad file, unless
+/// options.skip_bad is set.
+RawSource read_image_files(ImageFiles files, const TransformOptions& shape, const DecodeOptions& options = {});
 
 }  // namespace agon

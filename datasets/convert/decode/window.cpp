@@ -1,4 +1,4 @@
-// Chooses the window of values of more than 8 bits, and reports what a size crops.
+// Chooses the window of values of more than 8 bits.
 #include "datasets/convert/decode/window.h"
 
 #include <algorithm>
@@ -41,7 +41,7 @@ bool uses_little_of(const Window& range, const Window& window) {
   return range.low < range.high && 12 * covered < window.high - window.low;
 }
 
-void check_may_use_data(const ReadOptions& options, const std::string& source) {
+void check_may_use_data(const DecodeOptions& options, const std::string& source) {
   if (!options.data_dependent)
     fail(ErrorCode::kData,
          "{} has values of more than 8 bits and no window of its own, and {}; pass the same --window LOW:HIGH "
@@ -49,14 +49,14 @@ void check_may_use_data(const ReadOptions& options, const std::string& source) {
          source, kWhyNotFromData);
 }
 
-void check_window_allowed(const PixelInfo& info, const ReadOptions& options, const std::string& path) {
+void check_window_allowed(const PixelInfo& info, const DecodeOptions& options, const std::string& path) {
   if (!options.data_dependent && info.window_is_from_data)
     fail(ErrorCode::kData,
          "{} was converted with a window computed from the data, but {}; convert it again with --window LOW:HIGH", path,
          kWhyNotFromData);
 }
 
-Window percentile_window(std::vector<float> sample, const Window& type_range, const ReadOptions& options,
+Window percentile_window(std::vector<float> sample, const Window& type_range, const DecodeOptions& options,
                          const std::string& source, Findings& findings, PixelInfo& info) {
   check_may_use_data(options, source);
   info.window_is_from_data = true;
@@ -78,27 +78,5 @@ Window percentile_window(std::vector<float> sample, const Window& type_range, co
 }
 
 Window own_window(std::vector<float> sample) { return with_positive_width(sample_percentiles(sample).first); }
-
-double cropped_fraction(int64_t height, int64_t width, const ReadOptions& options) {
-  if (options.size == 0 || options.resize) return 0;
-  const double ratio = static_cast<double>(height * (options.width > 0 ? options.width : options.size)) /
-                       static_cast<double>(width * options.size);
-  return 1 - std::min(ratio, 1 / ratio);
-}
-
-void note_cropping(int64_t height, int64_t width, const ReadOptions& options, Findings& findings) {
-  const double fraction = cropped_fraction(height, width, options);
-  if (fraction == 0) return;
-  // --size takes the height first. If the other order crops less, the user has probably mixed them up.
-  const bool transposed_fits_better =
-      options.width > 0 && cropped_fraction(height, width, {.size = options.width, .width = options.size}) < fraction;
-  findings.push_back(
-      {Finding::kPixels,
-       fmt::format("Center-cropping cuts off up to {:.0f}% of an image; --resize pad or stretch keeps all of it{}.",
-                   std::ceil(100 * fraction),
-                   transposed_fits_better
-                       ? fmt::format(". The height comes first: --size {}x{} fits better", options.width, options.size)
-                       : "")});
-}
 
 }  // namespace agon

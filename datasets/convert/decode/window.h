@@ -4,7 +4,9 @@
 #include <string>
 #include <vector>
 
-#include "datasets/convert/reader.h"
+#include "datasets/convert/options.h"
+#include "datasets/finding.h"
+#include "datasets/pixel_info.h"
 
 // Maps values of more than 8 bits to pixels. A window is the range of values that becomes the levels 0..255.
 
@@ -23,27 +25,20 @@ inline uint8_t window_pixel(double value, const Window& window) {
 bool uses_little_of(const Window& range, const Window& window);
 
 /// Throws Error(kData), asking for --window, unless the window of `source` may be computed from its values.
-void check_may_use_data(const ReadOptions& options, const std::string& source);
+void check_may_use_data(const DecodeOptions& options, const std::string& source);
 
 /// Throws Error(kData) if the window of the dataset `path` was computed from its values, but options.data_dependent
 /// forbids that.
-void check_window_allowed(const PixelInfo& info, const ReadOptions& options, const std::string& path);
+void check_window_allowed(const PixelInfo& info, const DecodeOptions& options, const std::string& path);
 
 /// Returns the window from the 0.5th to the 99.5th percentile of the finite values in `sample`, and records it in
 /// `findings` and `info`. If it covers nine tenths of `type_range`, the values that their type can hold ({0, 0} for
 /// floats), returns that range instead. Throws like check_may_use_data().
-Window percentile_window(std::vector<float> sample, const Window& type_range, const ReadOptions& options,
+Window percentile_window(std::vector<float> sample, const Window& type_range, const DecodeOptions& options,
                          const std::string& source, Findings& findings, PixelInfo& info);
 
 /// Returns the window from the 0.5th to the 99.5th percentile of one file's values, for --window each. `sample` must be
 /// finite and not empty.
 Window own_window(std::vector<float> sample);
-
-/// Returns the fraction of an image of `height` x `width` pixels that the default center crop to options.size cuts off.
-/// Returns 0 if there is no size, or if the user has chosen a mode with --resize.
-double cropped_fraction(int64_t height, int64_t width, const ReadOptions& options);
-
-/// Adds a note if cropped_fraction() is not zero.
-void note_cropping(int64_t height, int64_t width, const ReadOptions& options, Findings& findings);
 
 }  // namespace agon

@@ -1,15 +1,23 @@
-#include "datasets/convert/formats/array_source.h"
-
+// Datasets in array files. Reading any but packed files is left to AGON_IMPORT.
 #include <algorithm>
-#include <array>
-#include <map>
-#include <utility>
+#include <filesystem>
+#include <optional>
+#include <string_view>
 
+#include "datasets/convert/convert.h"
 #include "datasets/convert/formats/folder.h"
 #include "datasets/convert/import_steps.h"
+#include "datasets/convert/list/array_names.h"
 #include "datasets/convert/list/links.h"
+#include "datasets/convert/options.h"
+#include "datasets/convert/reader.h"
+#include "datasets/convert/source.h"
+#include "datasets/dataset.h"
 #include "datasets/io/signature.h"
 #include "datasets/packed.h"
+#include "datasets/raw_split.h"
+#include "engine/io/files.h"
+#include "engine/io/safetensors.h"
 #include "kernels/error.h"
 
 namespace agon {
@@ -29,7 +37,8 @@ RawSource read_packed_splits(const std::string& path, const ReadOptions& options
   return {unpacked(train), fs::exists(test) ? std::optional(unpacked(read_packed(test))) : std::nullopt};
 }
 
-RawSource read_array_source(const fs::path& path, const ReadOptions& options) {
+RawSource read_array_source(const SourceFiles& source, const ReadOptions& options) {
+  const fs::path& path = source.path();
   if (path.extension() == ".safetensors") {
     check_sibling_link(test_sibling(path), path, options);
     check_not_generated(test_sibling(path), path);
@@ -38,7 +47,8 @@ RawSource read_array_source(const fs::path& path, const ReadOptions& options) {
   return require_import("reading the arrays in " + path.string()).read_array_files(path, options);
 }
 
-bool is_array_source(const fs::path& path) {
+bool is_array_source(const SourceFiles& source) {
+  const fs::path& path = source.path();
   if (fs::is_directory(path)) {
     const std::vector<fs::path> files = array_files(path, names_images);
     return !files.empty() && !(std::ranges::all_of(files, is_generated) && has_images(path));
@@ -55,89 +65,25 @@ const RegisterReader kArrayFiles(
      .read = read_array_source,
      .rank = 35});
 
-/// Splits `name` into lowercase words, at punctuation and at the capitals of camelCase.
-std::vector<std::string> lowercase_name_parts(const std::string& name) {
-  std::vector<std::string> words(1);
-  for (size_t i = 0; i < name.size(); ++i) {
-    const auto c = static_cast<unsigned char>(name[i]);
-    const bool is_camel_hump = i > 0 && std::isupper(c) && std::islower(static_cast<unsigned char>(name[i - 1]));
-    if (!std::isalnum(c) || is_camel_hump) words.emplace_back();
-    if (std::isalnum(c)) words.back() += static_cast<char>(std::tolower(c));
-  }
-  return words;
-}
-
 }  // namespace
 
-ArrayName::ArrayName(const std::string& name) {
-  static const std::map<std::string, Split> kSplits = {
-      {"train", kTrain},      {"training", kTrain},       {"test", kTest}, {"testing", kTest}, {"val", kValidation},
-      {"valid", kValidation}, {"validation", kValidation}};
-  static const std::map<std::string, Role> kRoles = {{"x", kSamples},
-                                                     {"image", kSamples},
-                                                     {"images", kSamples},
-                                                     {"imgs", kSamples},
-                                                     {"data", kSamples},
-                                                     {"samples", kSamples},
-                                                     {"y", kLabels},
-                                                     {"label", kLabels},
-                                                     {"labels", kLabels},
-                                                     {"target", kLabels},
-                                                     {"targets", kLabels},
-                                                     {"mask", kMasks},
-                                                     {"masks", kMasks},
-                                                     {"seg", kMasks},
-                                                     {"segmentation", kMasks},
-                                                     {"segmentations", kMasks},
-                                                     {"attributes", kAttributes},
-                                                     {"group", kGroups},
-                                                     {"groups", kGroups},
-                                                     {"patient", kGroups},
-                                                     {"patients", kGroups},
-                                                     {"subject", kGroups},
-                                                     {"subjects", kGroups}};
-  if (name == "arr_0" || name == "arr_1") {  // numpy.savez(file, samples, labels)
-    role = name == "arr_0" ? kSamples : kLabels;
-    word = name;
-    return;
-  }
-  if (name == "class_names" || name == "label_names" || name == "classes") {
-    role = kClassNames;
-    return;
-  }
-  if (name == "attribute_names") {
-    role = kAttributeNames;
-    return;
-  }
-  for (const std::string& token : lowercase_name_parts(name)) {
-    if (kSplits.contains(token)) {
-      split = kSplits.at(token);
-    } else if (kRoles.contains(token)) {  // the last one counts, as in "data/labels"
-      rest += std::exchange(word, token);
-      role = kRoles.at(token);
-    } else {
-      rest += token;
-    }
-  }
-}
-
-bool has_array_suffix(const fs::path& path) {
-  return std::ranges::count(std::array{".npy", ".npz", ".h5", ".hdf5", ".safetensors"}, path.extension()) > 0;
-}
-
-bool starts_with_magic(const MappedFile& file, std::string_view magic) {
-  return std::string_view(reinterpret_cast<const char*>(file.bytes().data()), file.bytes().size()).starts_with(magic);
-}
-
-std::vector<fs::path> array_files(const fs::path& folder, const std::function<bool(const ArrayName&)>& keep) {
-  std::vector<fs::path> files;
-  std::error_code ignored;
-  for (const auto& entry : fs::directory_iterator(folder.empty() ? "." : folder, ignored))
-    if (has_array_suffix(entry.path()) && entry.path().extension() != ".safetensors" &&
-        !entry.path().filename().string().starts_with('.') && keep(ArrayName(entry.path().stem())))
-      files.push_back(entry.path());
-  std::ranges::sort(files);
-  return files;
+bool is_packed_file(const std::string& path, const ReadOptions& options) {
+  if (!path.ends_with(".safetensors")) return false;
+  check_not_lfs_pointer(path);
+  const SafetensorsFile file = SafetensorsFile::open(path);
+  if (file.kind() == FileKind::kDataset) return true;
+  // Another program's file counts if all its tensors have the names, types and shapes that agon would write.
+  const auto has_packed_layout = [](const SafeTensor& tensor) {
+    const std::vector<int64_t>& shape = tensor.shape;
+    if (tensor.name == "labels")
+      return shape.size() == 1 && (tensor.dtype == "U8" || tensor.dtype == "I32" || tensor.dtype == "I64");
+    if (tensor.name != "images") return tensor.name == "centers";
+    if (shape.size() != 4) return false;
+    // 8-bit images must be plausible as [N, C, H, W], and floats must be 2D points [N, 2, 1, 1].
+    if (tensor.dtype == "U8") return shape[1] <= 4 || shape[3] > 4 || shape[2] == shape[3];
+    return tensor.dtype == "F32" && shape[1] == 2 && shape[2] == 1 && shape[3] == 1;
+  };
+  return options.labels.empty() && file.contains("images") && std::ranges::all_of(file.tensors(), has_packed_layout);
 }
 
 }  // namespace agon

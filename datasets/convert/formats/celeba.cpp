@@ -4,8 +4,10 @@
 #include <map>
 #include <sstream>
 
+#include "datasets/convert/decode/image_files.h"
+#include "datasets/convert/formats/folder.h"
+#include "datasets/convert/list/image_list.h"
 #include "datasets/convert/list/layouts.h"
-#include "datasets/convert/list/listing.h"
 #include "datasets/convert/reader.h"
 #include "engine/io/files.h"
 #include "engine/text.h"
@@ -99,7 +101,8 @@ void label_by_celeba_attribute(const fs::path& path, const std::string& attribut
 }
 
 /// Reads CelebA's images. If options.labels names an attribute, such as "Smiling", that attribute gives two classes.
-RawSource read_celeba(const fs::path& path, const ReadOptions& options) {
+RawSource read_celeba(const SourceFiles& source, const ReadOptions& options) {
+  const fs::path& path = source.path();
   const fs::path folder = image_folder(path);
   if (!fs::is_directory(folder))
     fail(ErrorCode::kData, "expected a folder with CelebA's images, found none at {}", path.string());
@@ -108,20 +111,21 @@ RawSource read_celeba(const fs::path& path, const ReadOptions& options) {
   const std::string attribute = names_attribute ? options.labels : "";
   ReadOptions listing = options;
   if (!attribute.empty()) listing.labels = "none";
-  ImageFiles images = list_image_files(folder, listing);
+  ImageFiles images = list_image_files(folder == path ? source : SourceFiles(folder), listing);
   Finding& layout_name = images.findings.front();  // image_files_of() puts it first.
   layout_name.text = fmt::format("Layout: {} (celeba)", kLayoutNames[Layout::kStandard]);
   if (!attribute.empty()) label_by_celeba_attribute(path, attribute, images);
 
-  ReadOptions sized = options;
+  TransformOptions sized = options;
   if (sized.size == 0) sized.size = kDefaultSize;
-  return read_image_files(std::move(images), sized);
+  return read_image_files(std::move(images), sized, options);
 }
 
 const RegisterReader kCeleba({.kind = "celeba",
                               .expects = "a folder img_align_celeba, or the one above it with list_attr_celeba.txt",
                               .recognizes =
-                                  [](const fs::path& path) {
+                                  [](const SourceFiles& source) {
+                                    const fs::path& path = source.path();
                                     return image_folder(path) != path || is_image_folder(path) ||
                                            !attribute_list(path).empty();
                                   },

@@ -68,14 +68,14 @@ const Flavor& cifar100() {
 }
 
 /// Describes one file of the dataset, in a folder or an archive.
-struct Part {
+struct CifarPart {
   std::string name, path;
   std::span<const std::byte> bytes;
 };
 
 /// Holds all files of the dataset and the storage of their bytes.
 struct Parts {
-  std::vector<Part> files;
+  std::vector<CifarPart> files;
   std::vector<std::shared_ptr<const void>> storage;
 
   void add_folder(const fs::path& folder) {
@@ -141,7 +141,7 @@ bool is_cifar(const fs::path& path, const Flavor& flavor) {
 }
 
 /// Returns the array called `key` among those of a pickled file.
-const NamedArray& pickled(const std::vector<NamedArray>& arrays, const std::string& key, const Part& part) {
+const NamedArray& pickled(const std::vector<NamedArray>& arrays, const std::string& key, const CifarPart& part) {
   const auto found = std::ranges::find(arrays, key, &NamedArray::name);
   if (found == arrays.end())
     fail(ErrorCode::kData, "expected a list or array \"{}\" in {}, found none: it is not a file of CIFAR", key,
@@ -166,7 +166,7 @@ std::vector<std::string> lines(std::span<const std::byte> bytes) {
 
 /// Reads the class names from the dataset's metadata file. Returns "0", "1", ... if that file is missing.
 std::vector<std::string> class_names(const Parts& parts, const Flavor& flavor) {
-  for (const Part& part : parts.files) {
+  for (const CifarPart& part : parts.files) {
     if (part.name != flavor.class_names_file && part.name != flavor.meta) continue;
     std::vector<std::string> names;
     if (part.name == flavor.meta) {
@@ -191,7 +191,7 @@ struct CifarImages {
   std::vector<int32_t> labels;
   std::vector<ArrayElements> storage;
 
-  void add_records(const Part& part, const CifarLayout& layout) {
+  void add_records(const CifarPart& part, const CifarLayout& layout) {
     const int64_t count = check_cifar_records(part.bytes, layout, part.path);
     for (int64_t i = 0; i < count; ++i) {
       images.push_back(part.bytes.data() + i * layout.record_bytes() + layout.labels);
@@ -200,7 +200,7 @@ struct CifarImages {
   }
 
   /// Appends the images and labels of one batch file of the Python version.
-  void add_pickle(const Part& part, const Flavor& flavor) {
+  void add_pickle(const CifarPart& part, const Flavor& flavor) {
     const std::vector<NamedArray> arrays = parse_pickle({part.bytes}, part.path);
     const NamedArray& data = pickled(arrays, "data", part);
     const NamedArray& classes = pickled(arrays, flavor.label + "s", part);
@@ -224,11 +224,13 @@ struct CifarImages {
 /// Concatenates the batches of one split, in order of their names. Returns nullopt if there are none.
 std::optional<RawSplit> join(const std::shared_ptr<const Parts>& parts, const Flavor& flavor, const std::string& name,
                              bool test) {
-  const auto is_batch = [&](const Part& part) { return test ? flavor.is_test(part.name) : flavor.is_train(part.name); };
-  const auto is_binary = [&](const Part& part) { return is_batch(part) && part.name.ends_with(".bin"); };
+  const auto is_batch = [&](const CifarPart& part) {
+    return test ? flavor.is_test(part.name) : flavor.is_train(part.name);
+  };
+  const auto is_binary = [&](const CifarPart& part) { return is_batch(part) && part.name.ends_with(".bin"); };
   const bool has_binary_version = std::ranges::any_of(parts->files, is_binary);
   const auto batches = std::make_shared<CifarImages>();
-  for (const Part& part : parts->files) {
+  for (const CifarPart& part : parts->files) {
     if (is_binary(part)) batches->add_records(part, flavor.layout);
     if (is_batch(part) && !has_binary_version) batches->add_pickle(part, flavor);
   }
@@ -254,7 +256,8 @@ RawSource read_cifar(const fs::path& path, const Flavor& flavor) {
     else
       parts->add_archive(found);
   }
-  std::sort(parts->files.begin(), parts->files.end(), [](const Part& a, const Part& b) { return a.name < b.name; });
+  std::sort(parts->files.begin(), parts->files.end(),
+            [](const CifarPart& a, const CifarPart& b) { return a.name < b.name; });
 
   auto train = join(parts, flavor, found, /*test=*/false);
   if (!train)
@@ -263,24 +266,25 @@ RawSource read_cifar(const fs::path& path, const Flavor& flavor) {
   return {.train = std::move(*train), .test = join(parts, flavor, found, /*test=*/true)};
 }
 
-const RegisterReader kCifar10({.kind = "cifar10",
-                               .expects = "cifar-10-python.tar.gz, cifar-10-binary.tar.gz, or the folder of either",
-                               .recognizes = [](const fs::path& path) { return is_cifar(path, cifar10()); },
-                               .read = [](const fs::path& path,
-                                          const ReadOptions&) { return read_cifar(path, cifar10()); },
-                               .rank = 31});
+const RegisterReader kCifar10(
+    {.kind = "cifar10",
+     .expects = "cifar-10-python.tar.gz, cifar-10-binary.tar.gz, or the folder of either",
+     .recognizes = [](const SourceFiles& source) { return is_cifar(source.path(), cifar10()); },
+     .read = [](const SourceFiles& source, const ReadOptions&) { return read_cifar(source.path(), cifar10()); },
+     .rank = 31});
 const RegisterReader kCifar100(
     {.kind = "cifar100",
      .expects = "cifar-100-python.tar.gz, cifar-100-binary.tar.gz, or the folder of either",
      .recognizes =
-         [](const fs::path& path) {
+         [](const SourceFiles& source) {
+           const fs::path& path = source.path();
            if (!is_cifar(path, cifar100())) return false;
            if (fs::is_directory(path) && is_cifar(path, cifar10()))
              fail(ErrorCode::kData, "{} holds both CIFAR-10 and CIFAR-100; pass the folder or archive of only one",
                   path.string());
            return true;
          },
-     .read = [](const fs::path& path, const ReadOptions&) { return read_cifar(path, cifar100()); },
+     .read = [](const SourceFiles& source, const ReadOptions&) { return read_cifar(source.path(), cifar100()); },
      .rank = 30});
 
 }  // namespace

@@ -3,9 +3,17 @@
 
 #include <algorithm>
 
+#include "datasets/convert/check/doubts.h"
+#include "datasets/convert/check/index_checks.h"
+#include "datasets/convert/decode/image_files.h"
 #include "datasets/convert/import_steps.h"
+#include "datasets/convert/list/file_kinds.h"
+#include "datasets/convert/list/image_list.h"
+#include "datasets/convert/list/index_reader.h"
 #include "datasets/convert/list/listing.h"
 #include "datasets/convert/list/path_pattern.h"
+#include "datasets/convert/list/table.h"
+#include "datasets/convert/reader.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 
@@ -14,12 +22,13 @@ namespace {
 
 namespace fs = std::filesystem;
 
-/// Returns true if `path` is an archive, a table, or a file or folder that may contain images. Throws Error(kData) with
-/// advice for a folder that has packed files but no images.
-bool holds_images(const fs::path& path) {
+/// Returns true if `source` is an archive, a table, or a file or folder that may contain images. Throws Error(kData)
+/// with advice for a folder that has packed files but no images.
+bool holds_images(const SourceFiles& source) {
+  const fs::path& path = source.path();
   if (is_zip_or_tar(path) || is_index_file(path)) return true;
   if (!fs::is_directory(path) && !fs::is_regular_file(path)) return false;
-  const FileTree tree = open_file_tree(path);
+  const FileTree& tree = source.tree();
   const auto may_be_image = [&](const FileTree::File& file) {
     try {
       return !file.error.empty() || is_image_file(tree, file);
@@ -38,16 +47,16 @@ bool holds_images(const fs::path& path) {
   return false;
 }
 
-/// Lists the files at `path`, and passes them to the reader for .npy files, for paired images, or for plain images.
-RawSource read_folder(const fs::path& path, const ReadOptions& options) {
-  ImageFiles files = list_image_files(path, options);
+/// Lists the files of `input`, and passes them to the reader for .npy files, for paired images, or for plain images.
+RawSource read_folder(const SourceFiles& input, const ReadOptions& options) {
+  ImageFiles files = list_image_files(input, options);
   const ImageFiles::Entry& first = files.train.front();
-  if (first.name.ends_with(".npy")) return reader("npy-folder").read(path, options);
+  if (first.name.ends_with(".npy")) return reader("npy-folder").read(input, options);
   const std::string class_pattern = files.class_pattern;
   const bool has_partners = !first.mask.empty() || !first.condition.empty() || !first.contrasts.empty();
   RawSource source = has_partners
                          ? require_import("reading masks and pairs").read_paired_files(std::move(files), options)
-                         : read_image_files(std::move(files), options);
+                         : read_image_files(std::move(files), options, options);
   source.class_pattern = class_pattern;
   return source;
 }
@@ -60,6 +69,38 @@ const RegisterReader kFolder(
      .rank = 50});
 
 }  // namespace
+
+Index make_index(FileTree tree, const ReadOptions& options, std::string_view suffix) {
+  Index index = list_rows(std::move(tree), options, suffix);
+  if (options.reads_generated_samples) {
+    index.doubts.clear();  // What is left out of samples is reported by their audit.
+  } else {
+    const bool is_layout_guessed = options.images.empty();
+    if (is_layout_guessed && index.doubts.empty()) find_doubts(index, options, /*compares_images=*/suffix.empty());
+    note_unread_names(index, options);
+  }
+  skip_other_files(index);
+  return index;
+}
+
+ImageFiles list_image_files(const SourceFiles& source, const ReadOptions& options, std::string_view suffix) {
+  const fs::path& path = source.path();
+  Index index;
+  if (is_index_file(path)) {
+    if (!(options.images + options.conditions).empty() || options.has_mask_files())
+      fail(ErrorCode::kUsage, "{} is a table, so path patterns do not apply; pass them to agon data index",
+           path.string());
+    Table table = parse_table(read_text(path), path);
+    FileTree tree = open_root(table, options);
+    index = parse_index(std::move(table), std::move(tree), options);
+  } else {
+    index = make_index(source.tree(), options, suffix);
+  }
+  check_doubts(index);
+  check_flaws(index, options);
+  if (suffix.empty()) check_halves(index, options);
+  return image_files_of(std::move(index), options);
+}
 
 bool matches_images(const fs::path& path, const std::string& pattern) {
   if (pattern.empty() || (!fs::is_directory(path) && !is_zip_or_tar(path))) return false;

@@ -207,7 +207,8 @@ RawSource read_idx_file(const fs::path& path, const ReadOptions& options) {
 
 /// Reads one IDX image file, or the training and test files in a folder. Throws Error(kData) if the folder has no
 /// training file, or files of several datasets.
-RawSource read_idx(const fs::path& path, const ReadOptions& options) {
+RawSource read_idx(const SourceFiles& files, const ReadOptions& options) {
+  const fs::path& path = files.path();
   if (fs::is_regular_file(path)) return read_idx_file(path, options);
   std::vector<fs::path> test = idx_image_files(path, "t10k"), train = idx_image_files(path, "train");
   if (test.empty()) test = idx_image_files(path, "test");
@@ -231,8 +232,8 @@ RawSource read_idx(const fs::path& path, const ReadOptions& options) {
 }
 
 /// Reads an IDX folder whose labels are required and are digits.
-RawSource read_mnist(const fs::path& path, const ReadOptions& options) {
-  RawSource source = read_idx(path, options);
+RawSource read_mnist(const SourceFiles& files, const ReadOptions& options) {
+  RawSource source = read_idx(files, options);
   for (RawSplit* split : {&source.train, source.test ? &*source.test : nullptr}) {
     if (split == nullptr) continue;
     if (split->labels.empty())
@@ -257,12 +258,12 @@ bool is_idx(const fs::path& path) {
 const RegisterReader kMnist(
     {.kind = "mnist",
      .expects = "a folder with train-images-idx3-ubyte and train-labels-idx1-ubyte (.gz or not)",
-     .recognizes = is_mnist,
+     .recognizes = [](const SourceFiles& source) { return is_mnist(source.path()); },
      .read = read_mnist,
      .rank = 10});
 const RegisterReader kIdx({.kind = "idx",
                            .expects = "a file like NAME-images-idx3-ubyte (.gz or not), or a folder with one",
-                           .recognizes = is_idx,
+                           .recognizes = [](const SourceFiles& source) { return is_idx(source.path()); },
                            .read = read_idx,
                            .rank = 20});
 

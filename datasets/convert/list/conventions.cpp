@@ -2,6 +2,9 @@
 
 #include "datasets/convert/codecs/decode.h"
 #include "datasets/convert/list/path_pattern.h"
+#include "datasets/convert/list/path_words.h"
+#include "datasets/convert/options.h"
+#include "engine/text.h"
 
 namespace agon {
 namespace {
@@ -133,7 +136,7 @@ std::string folder_above(std::string_view folder) {
 
 /// Returns true if the single folder that holds all images should be read as a class. That requires a sign that further
 /// classes exist, such as empty sibling folders, other sites or --classes.
-bool is_only_class(const FileTree& tree, const DatasetRoot& root, const ReadOptions& options) {
+bool is_only_class(const FileTree& tree, const DatasetRoot& root, const ListOptions& options) {
   const std::string above = folder_above(root.folder);
   const auto is_class = [&](const std::string& path) {
     return parent_of(path) == above && classify_folder(base_name(path)) == FolderName::kOther;
@@ -156,7 +159,7 @@ bool has_format(const FileTree& tree, const Paths& images, std::string_view form
   });
 }
 
-std::optional<Convention> find_convention(const FileTree& tree, const Paths& images, const ReadOptions& options,
+std::optional<Convention> find_convention(const FileTree& tree, const Paths& images, const ListOptions& options,
                                           bool labels_are_stated) {
   DatasetRoot root = find_root(images);
   if (auto with_masks = first_that_explains(kMaskConventions, root)) return with_masks;

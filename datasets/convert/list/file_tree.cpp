@@ -209,6 +209,7 @@ class FolderWalk {
   void add_entry(const fs::directory_entry& entry, const std::string& path) {
     std::error_code error, ignored;
     const bool is_link = entry.is_symlink(ignored);
+    if (is_link) tree_.links.push_back(path);
     if (entry.is_regular_file(error))
       tree_.files.push_back({path});
     else if (error)

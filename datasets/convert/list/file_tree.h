@@ -6,7 +6,8 @@
 #include <string>
 #include <vector>
 
-#include "datasets/convert/decode/image_files.h"
+#include "datasets/convert/source.h"
+#include "datasets/io/archive.h"
 
 namespace agon {
 
@@ -22,6 +23,7 @@ struct FileTree {
   std::string prefix;                      ///< precedes a path in messages; empty or ends in "/"
   std::vector<File> files;                 ///< sorted by path component
   std::vector<std::string> empty_folders;  ///< folders with only hidden files, or none
+  std::vector<std::string> links;          ///< the symbolic links in a folder, to files and to folders
   std::vector<SkippedFile> skipped;        ///< hidden files, devices, link loops and replaced members
   /// Returns at least the first `limit` bytes of a file, or all of it. Thread-safe. Throws Error(kData).
   std::function<FileBytes(const std::string& path, size_t limit)> read;

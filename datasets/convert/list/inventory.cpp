@@ -6,11 +6,13 @@
 #include <set>
 #include <unordered_set>
 
-#include "datasets/convert/check/doubts.h"
 #include "datasets/convert/codecs/decode.h"
+#include "datasets/convert/list/file_kinds.h"
 #include "datasets/convert/list/links.h"
-#include "datasets/convert/list/listing.h"
+#include "datasets/convert/list/looks.h"
 #include "datasets/convert/list/path_pattern.h"
+#include "datasets/convert/list/path_words.h"
+#include "datasets/convert/list/table.h"
 #include "engine/text.h"
 
 namespace agon {

@@ -4,7 +4,12 @@
 #include <set>
 
 #include "datasets/class_names.h"
+#include "datasets/convert/list/file_finder.h"
+#include "datasets/convert/list/index_reader.h"
 #include "datasets/convert/list/path_pattern.h"
+#include "datasets/convert/list/path_words.h"
+#include "datasets/convert/list/table.h"
+#include "datasets/convert/list/table_columns.h"
 #include "datasets/name_list.h"
 #include "engine/io/files.h"
 #include "kernels/error.h"
@@ -57,7 +62,7 @@ void add_named_tables(const std::string& file, const std::string& label, const I
 
 /// Returns the dataset's own candidates for a table with the label column `label`, shallowest first: dataset.json, and
 /// other tables if `options` name any column.
-std::vector<TableRequest> candidate_tables(const std::string& label, const ReadOptions& options, const Index& index) {
+std::vector<TableRequest> candidate_tables(const std::string& label, const ListOptions& options, const Index& index) {
   constexpr size_t kMaxSearched = 16;  // There may be one table per image.
   const bool names_columns =
       !(options.labels + options.group_column + options.site_column + options.attributes).empty();
@@ -74,7 +79,7 @@ std::vector<TableRequest> candidate_tables(const std::string& label, const ReadO
 }
 
 /// Returns the tables that --labels and --attributes name, or else the dataset's own candidates.
-std::vector<TableRequest> requested_tables(const ReadOptions& options, const Index& index) {
+std::vector<TableRequest> requested_tables(const ListOptions& options, const Index& index) {
   // If the paths have given labels, a table replaces them only with a column that the user names.
   const std::string default_label = index.has(&IndexRow::label) ? "none" : "";
   std::string label_of_any_table = default_label;
@@ -206,7 +211,7 @@ void note_unread_split_columns(const Table& table, const Rows& rows, Index& inde
 /// Matches the rows of `table` to `images`, and adds findings to `index`. An image whose row is malformed, ambiguous or
 /// contradicted gets only a message, in IndexRow::doubt. Throws Error(kData) if the table names no image, or lacks a
 /// requested column.
-Rows match_table(Table& table, const TableRequest& request, const ReadOptions& options, const Paths& images,
+Rows match_table(Table& table, const TableRequest& request, const ListOptions& options, const Paths& images,
                  Index& index) {
   const std::string path = request.is_in_tree ? request.path : "";
   const FileFinder finder(images, path);
@@ -272,7 +277,7 @@ void merge_row(IndexRow& row, IndexRow other_row, const std::string& file) {
 }
 
 /// Returns `options` without the columns that `table` lacks, and that another of several tables may have.
-ReadOptions without_missing_columns(ReadOptions options, const Table& table) {
+ListOptions without_missing_columns(ListOptions options, const Table& table) {
   for (std::string* column : {&options.group_column, &options.site_column})
     if (!table.find({*column})) column->clear();
   const Paths attributes = split_names(columns_after_file(options.attributes));
@@ -311,13 +316,13 @@ void copy_cells(std::map<int32_t, IndexRow> rows, Index& index) {
 
 /// Reads the requested table, and merges what it says about `images` into `rows`. Throws Error(kData) if it does not
 /// fit.
-void merge_label_table(const TableRequest& request, bool is_one_of_several, const ReadOptions& options,
+void merge_label_table(const TableRequest& request, bool is_one_of_several, const ListOptions& options,
                        const Paths& images, Index& index, std::map<int32_t, IndexRow>& rows) {
   Table table = request.is_in_tree ? read_table(index.tree, request.path, /*keeps_ragged=*/true)
                                    : parse_table(read_text(request.path), request.path, /*keeps_ragged=*/true);
   if (request.is_in_tree) std::erase(index.other_files, request.path);
   if (table.rows.empty() && request.path.ends_with(".json")) return;  // It says that there are no labels.
-  const ReadOptions table_options =
+  const ListOptions table_options =
       is_one_of_several && is_split_list(request.path) ? without_missing_columns(options, table) : options;
   for (auto& [image, row] : match_table(table, request, table_options, images, index))
     if (const auto [known, is_new] = rows.try_emplace(image, row.values); !is_new)
@@ -333,7 +338,7 @@ bool has_table_values(const IndexRow& row) {
 
 }  // namespace
 
-void read_label_tables(Index& index, const ReadOptions& options) {
+void read_label_tables(Index& index, const ListOptions& options) {
   const Paths images = index.files();
   const std::vector<TableRequest> requests = requested_tables(options, index);
   std::map<int32_t, IndexRow> rows;

@@ -1,6 +1,7 @@
 #pragma once
 
 #include "datasets/convert/list/index.h"
+#include "datasets/convert/options.h"
 
 namespace agon {
 
@@ -8,6 +9,6 @@ namespace agon {
 /// from those that have the named columns, or from a dataset.json. A table whose name has a split, such as test.txt,
 /// gives its images that split. Contradictory rows become Index::flaws. Throws Error(kData) if a required table or
 /// column is missing.
-void read_label_tables(Index& index, const ReadOptions& options);
+void read_label_tables(Index& index, const ListOptions& options);
 
 }  // namespace agon

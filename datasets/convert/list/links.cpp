@@ -17,34 +17,17 @@ bool leaves_folder(const fs::path& path, const fs::path& folder) {
   return !target.starts_with((fs::canonical(folder / ".") / "").string());
 }
 
-void check_link(const fs::path& path, const fs::path& folder, const ReadOptions& options) {
+void check_link(const fs::path& path, const fs::path& folder, const ListOptions& options) {
   if (std::error_code ignored; !options.follow_links && leaves_folder(path, folder))
     fail(ErrorCode::kData, "{} leaves the dataset's folder by a link, to {}; if that is meant, pass --follow-links",
          path.string(), fs::canonical(path, ignored).string());
 }
 
-void check_links_below(const fs::path& folder, const ReadOptions& options) {
-  if (options.follow_links) return;
-  std::set<fs::path> followed;  // targets of links to folders; each is visited once, so that cycles end
-  std::vector<fs::path> pending{folder};
-  while (!pending.empty()) {
-    std::error_code error, ignored;  // A folder that cannot be listed is reported later, by the reader.
-    fs::directory_iterator entry(pending.back(), error);
-    pending.pop_back();
-    for (; !error && entry != fs::directory_iterator(); entry.increment(error)) {
-      if (entry->path().filename().string().starts_with('.')) continue;
-      const bool is_link = entry->is_symlink(ignored);
-      if (is_link) check_link(*entry, folder, options);
-      if (!entry->is_directory(ignored)) continue;
-      if (!is_link)
-        pending.push_back(*entry);
-      else if (const auto [target, is_new] = followed.insert(fs::canonical(*entry, ignored)); is_new)
-        pending.push_back(*target);  // The target may be a hidden folder, which the walk would otherwise skip.
-    }
-  }
+void check_links(const FileTree& tree, const ListOptions& options) {
+  for (const std::string& link : tree.links) check_link(tree.prefix + link, tree.name, options);
 }
 
-void check_sibling_link(const fs::path& sibling, const fs::path& named, const ReadOptions& options) {
+void check_sibling_link(const fs::path& sibling, const fs::path& named, const ListOptions& options) {
   if (leaves_folder(sibling, fs::canonical(named).parent_path())) check_link(sibling, named.parent_path(), options);
 }
 

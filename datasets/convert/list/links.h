@@ -2,7 +2,8 @@
 // LFS are not the files that they stand for.
 #pragma once
 
-#include "datasets/convert/reader.h"
+#include "datasets/convert/list/file_tree.h"
+#include "datasets/convert/options.h"
 
 namespace agon {
 
@@ -10,13 +11,13 @@ namespace agon {
 bool leaves_folder(const std::filesystem::path& path, const std::filesystem::path& folder);
 
 /// Throws Error(kData) if `path` leaves `folder`, unless options.follow_links is set.
-void check_link(const std::filesystem::path& path, const std::filesystem::path& folder, const ReadOptions& options);
-/// Applies check_link() to all that is below `folder` and not hidden. Does nothing for a file.
-void check_links_below(const std::filesystem::path& folder, const ReadOptions& options);
+void check_link(const std::filesystem::path& path, const std::filesystem::path& folder, const ListOptions& options);
+/// Applies check_link() to the links of a folder's `tree`.
+void check_links(const FileTree& tree, const ListOptions& options);
 /// Checks a file `sibling` that is read along with the file that the user `named`, such as labels.npy with images.npy.
 /// It may lie in the folder of `named`, or in that of its target if `named` is a link. Throws like check_link().
 void check_sibling_link(const std::filesystem::path& sibling, const std::filesystem::path& named,
-                        const ReadOptions& options);
+                        const ListOptions& options);
 
 /// Names Git LFS pointer files in messages.
 inline constexpr const char* kLfsPointers = "Git LFS pointers";

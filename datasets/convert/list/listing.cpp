@@ -7,13 +7,15 @@
 #include <utility>
 
 #include "datasets/class_names.h"
-#include "datasets/convert/check/doubts.h"
 #include "datasets/convert/codecs/decode.h"
-#include "datasets/convert/doubt.h"
 #include "datasets/convert/import_steps.h"
 #include "datasets/convert/list/conventions.h"
+#include "datasets/convert/list/file_kinds.h"
+#include "datasets/convert/list/index_reader.h"
 #include "datasets/convert/list/inventory.h"
 #include "datasets/convert/list/path_pattern.h"
+#include "datasets/convert/list/path_words.h"
+#include "datasets/convert/list/table.h"
 #include "datasets/image/encode.h"
 #include "datasets/io/signature.h"
 #include "datasets/parallel.h"
@@ -158,7 +160,7 @@ void skip_unreadable_outside(const PathPattern& images, Index& index) {
 
 /// Replaces the rows of `index` by those that --images, --masks and --conditions select. Throws Error(kData) if one of
 /// these patterns matches nothing.
-void read_by_patterns(Index& index, const ReadOptions& options) {
+void read_by_patterns(Index& index, const ListOptions& options) {
   const bool has_coco_masks = options.masks.ends_with(".json");
   const PatternLayout layout{
       with_folder_expanded(options.images, index.tree),
@@ -196,7 +198,7 @@ std::string split_in_path(const std::string& path) {
 
 /// Parses `table`, which is the file `path` in index.tree, and appends its rows to `rows`. Adds its class names,
 /// findings and skipped files to `index`.
-void append_rows_of_table(Table table, const std::string& path, const ReadOptions& options, Index& index,
+void append_rows_of_table(Table table, const std::string& path, const ListOptions& options, Index& index,
                           std::vector<IndexRow>& rows) {
   const std::string folder(parent_of(path));
   // Hugging Face's imagefolder takes the splits from the names of folders, unless the table states them.
@@ -215,7 +217,7 @@ void append_rows_of_table(Table table, const std::string& path, const ReadOption
 }
 
 /// Skips the images of `index` that none of the `table_rows` names. Throws Error(kData) if two rows name one image.
-void skip_images_without_row(std::vector<IndexRow>& table_rows, const ReadOptions& options, Index& index) {
+void skip_images_without_row(std::vector<IndexRow>& table_rows, const ListOptions& options, Index& index) {
   std::unordered_set<std::string> named;
   for (IndexRow& row : table_rows) {
     if (named.contains(row.file))
@@ -230,7 +232,7 @@ void skip_images_without_row(std::vector<IndexRow>& table_rows, const ReadOption
 
 /// Makes the rows that the folder's own tables list: its index.csv, or else the metadata.csv and metadata.jsonl of
 /// Hugging Face's imagefolder. Returns false if it has none with a column file_name.
-bool read_own_tables(Index& index, const ReadOptions& options) {
+bool read_own_tables(Index& index, const ListOptions& options) {
   const bool has_index = std::ranges::count(index.other_files, "index.csv") > 0;
   std::vector<IndexRow> rows;
   std::set<std::string> tables_read;
@@ -272,7 +274,7 @@ std::vector<std::string> class_folders(const Index& index, const PatternLayout& 
 
 /// Replaces the rows of `index` by those of the standard layout that fits its folders. If no layout fits, keeps the
 /// rows and adds a message to index.doubts.
-void read_by_convention(Index& index, const ReadOptions& options, bool labels_are_stated) {
+void read_by_convention(Index& index, const ListOptions& options, bool labels_are_stated) {
   const Paths images = index.files();
   const bool is_dicom = has_format(index.tree, images, "DICOM");
   if (is_dicom) index.layouts.insert(Layout::kDicom);
@@ -307,7 +309,7 @@ bool has_stylegan_table(const Index& index) {
 
 /// Makes the rows of `index` from the user's patterns, or else from the folder's own tables, or else from a standard
 /// layout. Returns true if labels or other columns must still be added to them from tables.
-bool make_index_rows(Index& index, const ReadOptions& options) {
+bool make_index_rows(Index& index, const ListOptions& options) {
   const bool asks_for_columns = (!options.labels.empty() && options.labels != "none") ||
                                 (!options.attributes.empty() && options.attributes != "none") ||
                                 !options.group_column.empty() || !options.site_column.empty();
@@ -325,7 +327,7 @@ bool make_index_rows(Index& index, const ReadOptions& options) {
 }
 
 /// Applies --labels none and --masks none to the rows of `index`.
-void drop_unwanted_labels_and_masks(Index& index, const ReadOptions& options) {
+void drop_unwanted_labels_and_masks(Index& index, const ListOptions& options) {
   for (IndexRow& row : index.rows) {
     if (options.labels == "none") row.label.clear();
     if (options.masks == "none" && !row.mask.empty())
@@ -333,89 +335,10 @@ void drop_unwanted_labels_and_masks(Index& index, const ReadOptions& options) {
   }
 }
 
-/// Counts the files that no step has used.
-void skip_other_files(Index& index) {
-  for (const std::string& path : std::exchange(index.other_files, {})) {
-    const char* reason = "not an image";
-    if (is_archive_name(path))
-      reason = "an archive, which is not opened";
-    else if (is_table_name(path) || is_split_list(path))
-      reason = "a table or list that is not read";
-    index.skip(path, reason);
-  }
-}
-
-/// Throws Error(kData), showing what the folder holds, if `index` has doubts.
-void check_doubts(const Index& index) {
-  constexpr size_t kShown = 3;
-  if (index.doubts.empty()) return;
-  const std::span shown = std::span(index.doubts).first(std::min(index.doubts.size(), kShown));
-  fail(ErrorCode::kData, "cannot tell what the files in {} mean:{}{}.\n{}", index.tree.name,
-       shown.size() > 1 ? "\n  " : " ", fmt::join(shown, ";\n  "), inventory_text(index.tree));
-}
-
-/// Throws an error with examples if some files lack their partner (Index::flaws). With --skip-bad, throws only if no
-/// image has one.
-void check_flaws(const Index& index, const ReadOptions& options) {
-  constexpr size_t kShown = 4;
-  const bool lacks_all_partners = (options.has_mask_files() && !index.has(&IndexRow::mask)) ||
-                                  (!options.conditions.empty() && !index.has(&IndexRow::condition));
-  if (index.flaws.empty() || (options.skip_bad && !lacks_all_partners)) return;
-  Paths shown = index.flaws;  // Show the first and the last ones, which tend to be different problems.
-  if (shown.size() > kShown) shown.erase(shown.begin() + kShown / 2, shown.end() - kShown / 2);
-  const std::vector<Lack> omissions = index.omissions();
-  const size_t complete = lacks_all_partners ? 0 : std::ranges::count(omissions, Lack::kNothing);
-  const std::string problem =
-      fmt::format("{} of the {} images in {} are complete, and {} files are not, such as:\n  {}", complete,
-                  index.rows.size(), index.tree.name, index.flaws.size(), fmt::join(shown, "\n  "));
-  if (complete == 0)
-    fail(ErrorCode::kData, "{}\nWrite {{id}} for exactly the part of the path that the files of a pair have in common.",
-         problem);
-  throw DoubtError(problem, "Correct the files or the patterns, or pass --skip-bad to leave such files out.",
-                   "leave such files out, if the patterns are right", {"--skip-bad"});
-}
-
-/// Throws Error(kData) if the files seem to hold pairs side by side, and nobody has said whether they do. Adds a
-/// warning for pairs one above the other, which no option reads.
-void check_halves(Index& index, const ReadOptions& options) {
-  const bool has_partners = index.has(&IndexRow::mask) || index.has(&IndexRow::condition);
-  if (!options.paired.empty() || options.reads_generated_samples || has_partners) return;
-  const Paths files = index.files();
-  if (are_side_by_side(index.tree, files))
-    fail(ErrorCode::kData,
-         "the files in {}, such as {}, seem to hold two images side by side; name the half that is the condition of "
-         "the other with --paired left or --paired right, or pass --paired no if each file is one image",
-         index.tree.name, index.rows.front().file);
-  if (are_stacked_pairs(index.tree, files))
-    index.findings.push_back({Finding::kDoubtfulPixels,
-                              "the files seem to hold two images, one above the other, but each is read as one; save "
-                              "the halves in two folders for --images and --conditions, or pass --paired no",
-                              "such as " + index.rows.front().file});
-}
-
 }  // namespace
 
-bool is_image_file(const FileTree& tree, const FileTree::File& file) {
-  if (has_image_suffix(file.path)) return true;
-  if (!file.error.empty() || is_table_name(file.path) || ("/" + file.path).ends_with("/DICOMDIR")) return false;
-  const FileBytes start = tree.read(file.path, kFormatPrefix);
-  return !image_format(start.bytes.first(std::min(start.bytes.size(), kFormatPrefix))).empty();
-}
-
-bool is_generated_file(const FileTree& tree, const std::string& path) try {
-  const auto has_suffix = [&](auto... suffixes) { return (path.ends_with(suffixes) || ...); };
-  if (has_suffix("dataset.json")) return describes_samples(tree.read(path, SIZE_MAX).bytes);
-  if (has_suffix(".npy")) return has_signature(tree.read(path, kSignatureBytes).bytes, kNpySignature);
-  const bool signed_at_end = has_suffix(".tif", ".tiff", ".webp");
-  if (!signed_at_end && !has_suffix(".png", ".nii", ".nii.gz")) return false;
-  const FileBytes file = tree.read(path, signed_at_end ? SIZE_MAX : kSignatureBytes);
-  return has_signature(file.bytes, kGeneratedSignature) || has_signature(file.bytes, kPlotSignature);
-} catch (const Error&) {  // Reading the images reports it.
-  return false;
-}
-
-Index make_index(FileTree tree, const ReadOptions& user_options, std::string_view suffix) {
-  ReadOptions options = user_options;
+Index list_rows(FileTree tree, const ListOptions& user_options, std::string_view suffix) {
+  ListOptions options = user_options;
   const PathPattern images(options.images);
   if (images.has(PathPattern::kSite)) options.site_column.clear();  // The sites come from no table.
   if (options.images.empty() && (options.has_mask_files() || !options.conditions.empty()))
@@ -429,34 +352,18 @@ Index make_index(FileTree tree, const ReadOptions& user_options, std::string_vie
   const bool needs_tables = make_index_rows(index, options);
   drop_unwanted_labels_and_masks(index, options);
   if (needs_tables) require_import("reading " + index.tree.name + " with a table").read_label_tables(index, options);
-
-  if (options.reads_generated_samples) {
-    index.doubts.clear();  // What is left out of samples is reported by their audit.
-  } else {
-    const bool is_layout_guessed = options.images.empty();
-    if (is_layout_guessed && index.doubts.empty()) find_doubts(index, options, /*compares_images=*/suffix.empty());
-    note_unread_names(index, options);
-  }
-  skip_other_files(index);
   return index;
 }
 
-ImageFiles list_image_files(const std::filesystem::path& path, const ReadOptions& options, std::string_view suffix) {
-  Index index;
-  if (is_index_file(path)) {
-    if (!(options.images + options.conditions).empty() || options.has_mask_files())
-      fail(ErrorCode::kUsage, "{} is a table, so path patterns do not apply; pass them to agon data index",
-           path.string());
-    Table table = parse_table(read_text(path), path);
-    FileTree tree = open_root(table, options);
-    index = parse_index(std::move(table), std::move(tree), options);
-  } else {
-    index = make_index(open_file_tree(path), options, suffix);
+void skip_other_files(Index& index) {
+  for (const std::string& path : std::exchange(index.other_files, {})) {
+    const char* reason = "not an image";
+    if (is_archive_name(path))
+      reason = "an archive, which is not opened";
+    else if (is_table_name(path) || is_split_list(path))
+      reason = "a table or list that is not read";
+    index.skip(path, reason);
   }
-  check_doubts(index);
-  check_flaws(index, options);
-  if (suffix.empty()) check_halves(index, options);
-  return image_files_of(std::move(index), options);
 }
 
 }  // namespace agon

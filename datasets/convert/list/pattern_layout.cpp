@@ -4,6 +4,7 @@
 
 #include "datasets/class_names.h"
 #include "datasets/convert/list/path_pattern.h"
+#include "datasets/convert/list/path_words.h"
 
 namespace agon {
 namespace {

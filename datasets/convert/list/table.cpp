@@ -9,6 +9,7 @@
 
 #include "datasets/class_names.h"
 #include "datasets/convert/list/path_words.h"
+#include "datasets/io/csv_cell.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 
@@ -54,12 +55,6 @@ char csv_separator(std::string_view text, bool is_list) {
     if (is_list && !is_only_image_name) return ' ';
   }
   return std::max({'\t', ';', ','}, [&](char a, char b) { return counts[a] < counts[b]; });
-}
-
-/// Returns true if `text`, after any apostrophes and spaces, begins like a formula and is no number.
-bool is_formula(const std::string& text) {
-  const size_t first = text.find_first_not_of("' \t\r\n");
-  return first != text.npos && text.find_first_of("=+-@") == first && !is_numeric_class(text.substr(first));
 }
 
 /// Removes one record from the start of `text`, and returns its cells.
@@ -239,16 +234,6 @@ std::string as_utf8(const std::string& text) {
   const bool is_plain = std::ranges::all_of(text, [](unsigned char c) { return c < 0x80; });
   return is_plain || is_utf8(text) ? text : converted_from("WINDOWS-1252", 1, text);
 }
-
-std::string csv_cell(std::string text) {
-  if (is_formula(text)) text.insert(0, 1, '\'');
-  if (text.find_first_of(",;\t\"\r\n") == text.npos) return text;
-  std::string quoted = "\"";
-  for (const char c : text) quoted.append(c == '"' ? 2 : 1, c);
-  return quoted + '"';
-}
-
-std::string unescaped_cell(std::string cell) { return cell.erase(0, cell.starts_with('\'') && is_formula(cell)); }
 
 bool is_table_name(std::string_view path) {
   const std::string lower = "/" + ascii_lower(path);

@@ -40,12 +40,6 @@ bool is_table_name(std::string_view path);
 /// Returns true if `path` is named like the list of a split's images, such as train.txt or test_list.txt.
 bool is_split_list(const std::string& path);
 
-/// Returns `text` as a cell of a CSV file. What a spreadsheet would run as a formula gets an apostrophe in front, as
-/// OWASP advises against CSV injection.
-std::string csv_cell(std::string text);
-/// Returns a cell without the apostrophe that csv_cell() has added.
-std::string unescaped_cell(std::string cell);
-
 /// Parses a table, by the suffix of `path`:
 ///   .jsonl  one object per line
 ///   .json   a list of objects, or StyleGAN's {"labels": [[file, label], ...] or null}; other JSON has no columns

@@ -5,6 +5,9 @@
 #include <numeric>
 #include <random>
 
+#include "datasets/convert/list/table.h"
+#include "engine/text.h"
+
 // Clang 22 does not instantiate the templates that clones of a function use.
 #if defined(__x86_64__) && !defined(__clang__)
 #define AGON_WITH_POPCOUNT [[gnu::target_clones("popcnt", "default")]]

@@ -3,7 +3,8 @@
 
 #include <string>
 
-#include "datasets/convert/reader.h"
+#include "datasets/finding.h"
+#include "datasets/raw_split.h"
 
 namespace agon {
 

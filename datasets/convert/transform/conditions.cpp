@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <cmath>
 
+#include "datasets/image/image.h"
 #include "kernels/error.h"
 
 namespace agon {
@@ -22,44 +23,6 @@ RawSplit channels_of(const RawSplit& split, int64_t first, int64_t count) {
 }
 
 }  // namespace
-
-bool have_same_aspect_ratio(ImageSize one, ImageSize other) {
-  const int64_t rounding = std::max(one.height + one.width, other.height + other.width);
-  return std::abs(one.height * other.width - one.width * other.height) <= rounding + one.height * other.width / 50;
-}
-
-ReadOptions options_for_conditions(ReadOptions options, ImageSize image, ImageSize condition, ImageSize resized) {
-  const auto scaled = [](int64_t side, int64_t numerator, int64_t denominator) {
-    return std::max<int64_t>(1, std::llround(static_cast<double>(side * numerator) / denominator));
-  };
-  // Conditions are scaled by the same factor as their images, and their patches must begin at corresponding pixels.
-  options.crop_step = std::max<int64_t>(1, condition.height / image.height);
-  options.size = scaled(resized.height, condition.height, image.height);
-  options.width = scaled(resized.width, condition.width, image.width);
-  if (options.resize == Resize::kRandomCrop && image.height > condition.height) {
-    const int64_t scale = image.height / condition.height;
-    options.size = resized.height / scale;
-    options.width = resized.width / scale;
-  }
-  options.channels = 0;
-  return options;
-}
-
-int64_t crop_step_of(ImageSize image, ImageSize condition, const ReadOptions& options, const std::string& source) {
-  if (options.resize != Resize::kRandomCrop) return 1;
-  const bool is_larger = image.height > condition.height;
-  const ImageSize large = is_larger ? image : condition;
-  const ImageSize small = is_larger ? condition : image;
-  const int64_t scale = large.height / small.height;
-  const int64_t step = is_larger ? scale : 1;  // A patch must begin at a whole pixel of the smaller image.
-  const bool is_whole_multiple = large.height / scale == small.height && large.width / scale == small.width;
-  if (!is_whole_multiple || options.size % step != 0 || options.width % step != 0)
-    fail(ErrorCode::kData,
-         "--resize random-crop expects one image of a pair to be a whole number of times as large as the other, and a "
-         "--size that this number divides; found {} x {} and {} x {} pixels in {}",
-         image.height, image.width, condition.height, condition.width, source);
-  return step;
-}
 
 RawSplit with_halves_stacked(RawSplit split, bool left_is_last) {
   if (split.annotations.masks || split.conditions || split.width % 2 != 0)

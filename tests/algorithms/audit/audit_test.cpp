@@ -8,7 +8,7 @@
 
 #include "algorithms/audit/downscale.h"
 #include "algorithms/metrics/classifier.h"
-#include "datasets/convert/reader.h"
+#include "datasets/raw_split.h"
 #include "datasets/synthetic/synthetic.h"
 #include "tests/support/refused.h"
 

@@ -5,7 +5,7 @@
 #include <numbers>
 
 #include "algorithms/audit/memorization.h"
-#include "datasets/convert/reader.h"
+#include "datasets/raw_split.h"
 #include "engine/random.h"
 
 namespace agon {

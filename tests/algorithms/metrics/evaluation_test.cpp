@@ -11,7 +11,7 @@
 #include <numeric>
 
 #include "algorithms/train/trainer.h"
-#include "datasets/convert/reader.h"
+#include "datasets/convert/convert.h"
 #include "engine/nn/graph/layer_list.h"
 #include "tests/algorithms/metrics/strokes_extractor.h"
 #include "tests/support/data_files.h"
@@ -242,7 +242,7 @@ TEST(RealData, IsRankedFirstWithAndWithoutLabels) {
     const std::string path = real_data(name);
     if (path.empty()) continue;
     ++sets;
-    const Dataset all = in_memory(read_raw(reader(kind), path, {.size = size}).train);
+    const Dataset all = in_memory(read_raw(reader(kind), path, TransformOptions{.size = size}).train);
     std::vector<int32_t> order = index_range(0, static_cast<int32_t>(all.count()));
     HostRandom random(6, RandomStream::kSynthetic);
     random.shuffle(order);

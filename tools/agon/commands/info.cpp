@@ -5,7 +5,7 @@
 #include "algorithms/core/architectures.h"
 #include "algorithms/core/registry.h"
 #include "datasets/convert/codecs/decode.h"
-#include "datasets/convert/reader.h"
+#include "datasets/convert/convert.h"
 #include "datasets/partition/partition.h"
 #include "datasets/synthetic/synthetic.h"
 #include "engine/comm/rendezvous.h"

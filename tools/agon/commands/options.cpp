@@ -5,7 +5,7 @@
 #include <set>
 
 #include "algorithms/core/plugins.h"
-#include "datasets/convert/read_options.h"
+#include "datasets/convert/convert.h"
 #include "engine/config/toml.h"
 #include "engine/nn/graph/model_hub.h"
 #include "engine/text.h"

@@ -18,7 +18,7 @@
 #include <thread>
 
 #include "algorithms/core/registry.h"
-#include "datasets/convert/doubt.h"
+#include "datasets/convert/convert.h"
 #include "engine/comm/communicator.h"
 #include "engine/comm/environment.h"
 #include "engine/text.h"

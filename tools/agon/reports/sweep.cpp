@@ -3,7 +3,7 @@
 #include "algorithms/core/options.h"
 #include "algorithms/core/rights.h"
 #include "algorithms/presets/complete_settings.h"
-#include "datasets/convert/read_options.h"
+#include "datasets/convert/convert.h"
 #include "engine/checkpoint/checkpoint_files.h"
 
 #include <fmt/ranges.h>

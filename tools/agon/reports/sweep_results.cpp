@@ -7,7 +7,7 @@
 
 #include "algorithms/metrics/metrics.h"
 #include "algorithms/metrics/student.h"
-#include "datasets/convert/list/table.h"
+#include "datasets/io/csv_cell.h"
 #include "engine/config/toml.h"
 #include "engine/io/files.h"
 #include "engine/text.h"

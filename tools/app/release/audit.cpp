@@ -7,7 +7,7 @@
 #include "algorithms/checkpoint/run_files.h"
 #include "algorithms/train/run_folder.h"
 #include "datasets/float_samples.h"
-#include "datasets/packed.h"
+#include "datasets/raw_split.h"
 #include "engine/io/folder.h"
 #include "engine/nn/graph/model_hub.h"
 #include "engine/text.h"

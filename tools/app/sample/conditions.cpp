@@ -6,14 +6,18 @@
 
 #include "algorithms/checkpoint/run_files.h"
 #include "datasets/convert/codecs/decode.h"
+#include "datasets/convert/convert.h"
+#include "datasets/convert/decode/image_files.h"
 #include "datasets/convert/formats/folder.h"
 #include "datasets/convert/import_steps.h"
+#include "datasets/convert/list/file_kinds.h"
+#include "datasets/convert/list/image_list.h"
 #include "datasets/convert/list/links.h"
-#include "datasets/convert/list/listing.h"
 #include "datasets/convert/list/path_pattern.h"
 #include "datasets/convert/list/path_words.h"
-#include "datasets/convert/report.h"
+#include "datasets/image/image.h"
 #include "datasets/masks.h"
+#include "datasets/raw_split.h"
 #include "engine/config/toml.h"
 #include "engine/io/safetensors.h"
 #include "engine/io/untrusted_json.h"
@@ -45,8 +49,8 @@ class ConditionReader {
   /// Returns the first `count` images. Throws Error(kData) if there are none, or for a bad file without --skip-bad.
   std::vector<ConditionImage> list(int64_t count) {
     const ReadingReport report(options_);
-    check_links_below(arguments_.conditions, options_);
     const auto tree = std::make_shared<const FileTree>(open_file_tree(arguments_.conditions));
+    check_links(*tree, options_);
     std::vector<SkippedFile> skipped = tree->skipped;
     std::vector<ConditionImage> images;
     count_stems(*tree);
@@ -222,13 +226,13 @@ class ConditionReader {
     options.channels = channels_of(header);
     // An intensity window applies only to images with more than 8 bits per value.
     if (!header.is_high_depth && options.fixed_window()) options.window = std::monostate();
-    const auto read = [&](const std::filesystem::path&, const ReadOptions& read_options) {
+    const auto read = [&](const SourceFiles&, const ReadOptions& read_options) {
       ImageFiles files{.name = tree->name,
                        .train = {{.name = name, .mask = mask_values_.empty() ? "" : name}},
                        .read = [tree](const std::string& file) {
                          return tree->read(file.substr(std::min(file.size(), tree->prefix.size())), SIZE_MAX);
                        }};
-      return mask_values_.empty() ? read_image_files(std::move(files), read_options)
+      return mask_values_.empty() ? read_image_files(std::move(files), read_options, read_options)
                                   : require_import("reading masks").read_paired_files(std::move(files), read_options);
     };
     return read_raw({.read = read}, name, options).train;

@@ -13,7 +13,7 @@
 #include "algorithms/metrics/metrics.h"
 #include "algorithms/train/run_folder.h"
 #include "datasets/class_names.h"
-#include "datasets/convert/read_options.h"
+#include "datasets/convert/convert.h"
 #include "datasets/float_samples.h"
 #include "datasets/io/npz.h"
 #include "datasets/pixel_text.h"

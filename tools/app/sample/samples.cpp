@@ -7,12 +7,9 @@
 #include <set>
 
 #include "algorithms/checkpoint/run_files.h"
-#include "datasets/convert/decode/window.h"
 #include "datasets/convert/list/file_tree.h"
 #include "datasets/float_samples.h"
-#include "datasets/held_out.h"
 #include "datasets/image/image.h"
-#include "datasets/packed.h"
 #include "datasets/pixel_text.h"
 #include "engine/io/files.h"
 #include "engine/io/folder.h"
@@ -88,7 +85,7 @@ Dataset as_pixels(const Dataset& samples, const std::optional<Window>& real_wind
 bool needs_window(const std::string& path, ReadOptions options) {
   if (is_packed_file(path, options)) return false;
   options.on_read = [](const RawSource&) {};
-  const PixelInfo info = read_raw(detect_format(path), path, options).train.pixel_info;
+  const PixelInfo info = read_raw(path, options).train.pixel_info;
   return info.window || info.has_several_windows;
 }
 
@@ -178,12 +175,11 @@ Dataset with_listed_soft_labels(const Dataset& samples, const std::string& folde
 
 /// Returns options that read the samples at `source` in the format of the `real` data, which were read with `like`.
 ReadOptions options_for_samples(const std::string& source, const Dataset& real, const ReadOptions& like) {
-  ReadOptions options{.resize = like.resize,
-                      .skip_bad = like.skip_bad,
-                      .slice_axis = like.slice_axis,
-                      .reads_generated_samples = true,
-                      .follow_links = like.follow_links,
-                      .keeps_rgb = true};
+  ReadOptions options =
+      ListOptions{.follow_links = like.follow_links, .skip_bad = like.skip_bad, .reads_generated_samples = true};
+  options.resize = like.resize;
+  options.slice_axis = like.slice_axis;
+  options.keeps_rgb = true;
   // Image files are resized to match the real images. Arrays keep their shape.
   if (!real.is_points() && detect_format(source).kind != "arrays") {
     options.size = real.height();

@@ -5,7 +5,7 @@
 #include <string>
 #include <vector>
 
-#include "datasets/convert/reader.h"
+#include "datasets/convert/convert.h"
 #include "datasets/dataset.h"
 
 namespace agon::app {

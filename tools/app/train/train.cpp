@@ -19,9 +19,7 @@
 #include "algorithms/presets/upgrade_config.h"
 #include "algorithms/train/choose_settings.h"
 #include "algorithms/train/membership_manager.h"
-#include "datasets/convert/read_options.h"
-#include "datasets/convert/reader.h"
-#include "datasets/convert/report.h"
+#include "datasets/convert/convert.h"
 #include "engine/checkpoint/checkpoint_files.h"
 #include "engine/comm/communicator.h"
 #include "engine/config/toml.h"
@@ -277,7 +275,9 @@ void print_outcome(const PreparedRun& run, const Summary& summary, const Fronten
 
 /// Returns the size for the images of `settings`, with its reason, or nullopt if they can keep their own.
 std::optional<SizeChoice> size_from_headers(const Settings& settings, const Frontend& frontend) {
-  const ReadingReport silent({.on_read = [](const RawSource&) {}});  // Training reads the data again, and reports then.
+  ReadOptions unreported;  // Training reads the data again, and reports then.
+  unreported.on_read = [](const RawSource&) {};
+  const ReadingReport silent(unreported);
   Settings headers_only = settings;
   headers_only.set("data.hold_out=no");  // A held-out split would need the pixels.
   int64_t median_side = 0;               // stays 0 if all images have the same size

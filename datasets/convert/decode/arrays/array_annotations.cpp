@@ -7,8 +7,8 @@
 #include <set>
 
 #include "datasets/class_names.h"
-#include "datasets/convert/check/identifiers.h"
-#include "datasets/convert/decode/arrays/arrays.h"
+#include "datasets/convert/list/array_names.h"
+#include "datasets/convert/list/identifier_names.h"
 #include "datasets/parallel.h"
 #include "engine/io/checksum.h"
 #include "kernels/error.h"

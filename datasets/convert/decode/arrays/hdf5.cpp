@@ -14,6 +14,7 @@
 #include <nlohmann/json.hpp>
 #include <optional>
 
+#include "datasets/convert/reader.h"
 #include "datasets/sample_buffer.h"
 #include "engine/io/files.h"
 #include "engine/io/temporary_file.h"

@@ -6,6 +6,12 @@
 
 #include "datasets/class_names.h"
 #include "datasets/convert/codecs/decode.h"
+#include "datasets/convert/list/attribute_column.h"
+#include "datasets/convert/list/file_finder.h"
+#include "datasets/convert/list/image_list.h"
+#include "datasets/convert/list/path_words.h"
+#include "datasets/convert/options.h"
+#include "datasets/image/image.h"
 #include "datasets/pixel_text.h"
 #include "engine/text.h"
 #include "kernels/error.h"
@@ -255,7 +261,7 @@ std::map<std::string, MaskSource> find_mask_sources(ImageFiles& files, std::map<
 
 /// Records the categories in `files` as "VALUE:NAME", sorted by value. `values` maps each category's name to its pixel
 /// value in the masks. Throws Error(kData) if there are too many categories.
-void record_categories(const std::map<std::string, int>& values, const ReadOptions& options, ImageFiles& files) {
+void record_categories(const std::map<std::string, int>& values, const DecodeOptions& options, ImageFiles& files) {
   using Category = std::pair<std::string, int>;  // name, pixel value
   std::vector<Category> categories(values.begin(), values.end());
   std::ranges::sort(categories, {}, &Category::second);
@@ -346,7 +352,7 @@ bool pair_coco_masks(Index& index, const std::string& path, const std::string& s
   return false;
 }
 
-void draw_coco_masks(ImageFiles& files, const ReadOptions& options) {
+void draw_coco_masks(ImageFiles& files, const DecodeOptions& options) {
   const auto parsed = std::make_shared<std::map<std::string, coco::File>>();
   const std::map<std::string, coco::MaskSource> sources = coco::find_mask_sources(files, *parsed);
   if (sources.empty()) return;

@@ -9,6 +9,7 @@
 #include <map>
 
 #include "datasets/convert/doubt.h"
+#include "datasets/masks.h"
 #include "datasets/parallel.h"
 #include "engine/text.h"
 #include "kernels/error.h"
@@ -118,7 +119,7 @@ void replace_mask_codes(RawSource& source, const std::array<uint8_t, 256>& class
 }
 
 /// Returns a finding on the `classes` classes that --mask-threshold or --mask-classes defines.
-Finding stated_mask_classes_finding(const ReadOptions& options, size_t classes) {
+Finding stated_mask_classes_finding(const DecodeOptions& options, size_t classes) {
   if (options.mask_threshold)
     return {Finding::kMasks, fmt::format("Mask values from {:g} on are the foreground.", *options.mask_threshold)};
   return {Finding::kMasks, fmt::format("The mask values {} are the classes 0 to {}.",
@@ -133,7 +134,7 @@ std::string ignored_values_sentence(const std::set<int32_t>& ignored) {
 
 }  // namespace
 
-MaskDecoder::MaskDecoder(const ReadOptions& options, std::vector<int32_t> declared_ignore)
+MaskDecoder::MaskDecoder(const DecodeOptions& options, std::vector<int32_t> declared_ignore)
     : options_(options), ignore_(std::move(declared_ignore)) {
   std::ranges::copy(options.mask_ignore, std::back_inserter(ignore_));
   if (!options.mask_classes.empty()) std::ranges::copy(kVoidValues, std::back_inserter(ignore_));
@@ -419,7 +420,7 @@ void MaskDecoder::finish(RawSource& source) const {
     if (split->annotations.masks) split->annotations.mask_values.assign(values.begin(), values.end());
 }
 
-void split_off_masks(RawSource& source, const ReadOptions& options) {
+void split_off_masks(RawSource& source, const DecodeOptions& options) {
   MaskDecoder decoder(options);
   for (RawSplit* split : source.splits()) {
     if (split->is_float() || split->channels < 2 || split->annotations.masks)

@@ -5,7 +5,9 @@
 #include <mutex>
 #include <set>
 
-#include "datasets/masks.h"
+#include "datasets/convert/options.h"
+#include "datasets/convert/source.h"
+#include "datasets/raw_split.h"
 
 namespace agon {
 
@@ -14,7 +16,7 @@ class MaskDecoder {
  public:
   /// Keeps a reference to `options`, which must outlive it. `declared_ignore` are values that the source itself marks
   /// as not annotated.
-  explicit MaskDecoder(const ReadOptions& options, std::vector<int32_t> declared_ignore = {});
+  explicit MaskDecoder(const DecodeOptions& options, std::vector<int32_t> declared_ignore = {});
 
   /// Returns a code for each of the `values` [height, width] of one mask, which are numbers or mask_color()s. The code
   /// of the background is 0. With options.mask_classes or mask_threshold, the codes are the classes or kIgnoredPixel;
@@ -62,7 +64,7 @@ class MaskDecoder {
   /// are added to `ignored` instead. Calls refuse() if the values are ambiguous.
   std::map<int32_t, uint8_t> guess_classes(RawSplit& train, std::set<int32_t>& ignored) const;
 
-  const ReadOptions& options_;
+  const DecodeOptions& options_;
   std::vector<int32_t> ignore_;
   std::mutex mutex_;
   std::map<int32_t, uint8_t> codes_;  // by value, of all masks so far
@@ -74,6 +76,6 @@ class MaskDecoder {
 };
 
 /// Makes the last channel of each image its mask. Throws Error(kData) if that is no mask.
-void split_off_masks(RawSource& source, const ReadOptions& options);
+void split_off_masks(RawSource& source, const DecodeOptions& options);
 
 }  // namespace agon

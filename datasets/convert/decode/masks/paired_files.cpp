@@ -8,11 +8,17 @@
 #include <set>
 
 #include "datasets/convert/codecs/decode.h"
+#include "datasets/convert/decode/geometry.h"
+#include "datasets/convert/decode/image_files.h"
+#include "datasets/convert/decode/image_selection.h"
+#include "datasets/convert/decode/image_set.h"
 #include "datasets/convert/decode/masks/coco.h"
 #include "datasets/convert/decode/masks/mask_decoder.h"
 #include "datasets/convert/doubt.h"
 #include "datasets/convert/list/links.h"
-#include "datasets/convert/transform/conditions.h"
+#include "datasets/convert/list/path_words.h"
+#include "datasets/image/image.h"
+#include "datasets/masks.h"
 #include "datasets/parallel.h"
 #include "datasets/pixel_text.h"
 #include "engine/io/checksum.h"
@@ -285,9 +291,9 @@ void merge_channel_window(PixelInfo& info, const PixelInfo& channel) {
 RawSource read_contrasts(const ImageFiles& files, const ReadOptions& options) {
   // An image has either several volumes or further contrasts, and never both.
   const int64_t count = files.volumes + std::ssize(files.train.front().contrasts);
-  RawSource source = read_image_files(files, options);  // the first channel
+  RawSource source = read_image_files(files, options, options);  // the first channel
   for (int64_t c = 1; c < count; ++c) {
-    const RawSource channel = read_image_files(files_of_channel(files, c), options);
+    const RawSource channel = read_image_files(files_of_channel(files, c), options, options);
     append_channels(source.train, channel.train);
     if (source.test) append_channels(*source.test, *channel.test);
     merge_channel_window(source.train.pixel_info, channel.train.pixel_info);
@@ -464,7 +470,7 @@ void add_conditions(RawSource& source, ImageFiles files, const PairSizes& sizes,
   files.findings.clear();
   const ImageSize resized{source.train.height, source.train.width};
   RawSource conditions =
-      read_image_files(files, options_for_conditions(options, sizes.image, sizes.condition, resized));
+      read_image_files(files, options_for_conditions(options, sizes.image, sizes.condition, resized), options);
   for (size_t i = 0; i < source.splits().size(); ++i) {
     if (conditions.splits().size() <= i || conditions.splits()[i]->count != source.splits()[i]->count)
       fail(ErrorCode::kData, "the files of {} changed while they were read", files.name);

@@ -1,7 +1,9 @@
 // Image files that have their segmentation masks, their conditions or further contrasts in other files.
 #pragma once
 
-#include "datasets/convert/list/index.h"
+#include "datasets/convert/list/image_list.h"
+#include "datasets/convert/options.h"
+#include "datasets/convert/source.h"
 
 namespace agon {
 

@@ -1,4 +1,4 @@
-// Recognizes datasets in array files by their names. Reading any but packed files is left to AGON_IMPORT.
+// Recognizes arrays and their files by their names.
 #pragma once
 
 #include <filesystem>

@@ -1,0 +1,114 @@
+#include "datasets/convert/load_packed.h"
+
+#include <filesystem>
+#include <optional>
+
+#include "datasets/class_names.h"
+#include "datasets/convert/check/identifiers.h"
+#include "datasets/convert/convert.h"
+#include "datasets/convert/decode/window.h"
+#include "datasets/convert/list/links.h"
+#include "datasets/float_samples.h"
+#include "datasets/held_out.h"
+#include "datasets/io/signature.h"
+#include "datasets/packed.h"
+#include "datasets/pixel_text.h"
+#include "kernels/error.h"
+#include "kernels/runtime/log.h"
+
+namespace agon {
+namespace {
+
+namespace fs = std::filesystem;
+
+/// Returns true if `options` ask for another size or other channels than `data` have.
+bool changes_shape(const Dataset& data, const ReadOptions& options) {
+  const int64_t width = options.width > 0 ? options.width : options.size;
+  return (options.size > 0 && (data.height() != options.size || data.width() != width)) ||
+         (options.channels > 0 && data.channels() != options.channels);
+}
+
+/// Returns `data` with the class list of `options`. The samples are not copied.
+Dataset with_classes(const Dataset& data, const ReadOptions& options) {
+  DatasetContents contents = data.contents();
+  apply_classes(options.classes, data.name(), contents.labels, contents.class_names);
+  return Dataset(std::move(contents));
+}
+
+/// Logs a warning if `options` have settings that apply only to raw files, and so not to the packed `data` at `path`.
+void warn_about_raw_file_options(const Dataset& data, const std::string& path, const ReadOptions& options) {
+  const bool names_columns_or_patterns =
+      !(options.labels + options.group_column + options.images + options.conditions).empty();
+  const bool names_missing_sites = !options.site_column.empty() && data.annotations().sites.empty();
+  const bool maps_mask_values = options.mask_threshold || !options.mask_classes.empty();
+  if (options.has_window() || names_columns_or_patterns || names_missing_sites || maps_mask_values)
+    log_warning(
+        "{} is already converted, so --window, --labels, --mask-classes, --mask-threshold, patterns and columns have "
+        "no effect on it",
+        path);
+}
+
+/// Makes the checks of read_raw() for `data` that do not pass through it, and adds their findings.
+void check_packed_as_is(Dataset& data, const std::string& path, const ReadOptions& options) {
+  check_window_allowed(data.pixel_info(), options, path);
+  // Data with only labels are not checked for identifiers again: in a small shard, many classes have one image.
+  if (!data.annotations().groups.empty() || !data.annotations().attributes.empty()) {
+    RawSplit checked = unpacked(data);
+    check_for_identifiers(checked, options);
+    data.add_findings(checked.findings);
+  }
+  data.add_findings(class_warnings(data.class_names()));
+}
+
+/// Returns a copy of `source` that read_raw() has resized, flipped and converted as `options` say.
+DataSource converted_copy(const DataSource& source, const std::string& path, ReadOptions options) {
+  if (source.train.is_float() && changes_shape(source.train, options))
+    fail(ErrorCode::kUsage, "--size and --channels apply to images, but {} contains floats; remove them", path);
+  const auto read_from_memory = [&](const SourceFiles&, const ReadOptions&) {
+    return RawSource{unpacked(source.train), source.test ? std::optional(unpacked(*source.test)) : std::nullopt};
+  };
+  options.conditions.clear();  // The pattern has no effect here, and read_raw() would refuse it without conditions.
+  return in_memory(read_raw({.read = read_from_memory}, path, options));
+}
+
+}  // namespace
+
+bool changes_samples(const Dataset& data, const ReadOptions& options) {
+  const bool stacks_conditions = data.conditions() && options.condition_channels > 0;
+  return changes_shape(data, options) || options.flip || options.splits_halves() || stacks_conditions ||
+         !(options.masks + options.attributes).empty();
+}
+
+DataSource with_options(DataSource source, const std::string& path, const ReadOptions& options) {
+  if (!options.classes.empty()) {
+    if (source.train.classes() == 0)
+      fail(ErrorCode::kData, "--classes lists classes, but {} has no labels; remove it", path);
+    source.train = with_classes(source.train, options);
+    if (source.test) source.test = with_classes(*source.test, options);
+  }
+  warn_about_raw_file_options(source.train, path, options);
+  if (changes_samples(source.train, options)) return converted_copy(source, path, options);
+  check_packed_as_is(source.train, path, options);
+  return source;
+}
+
+DataSource load_packed(const std::string& path, const ReadOptions& options, bool with_test) {
+  DataSource source{.train = read_packed(path)};
+  const std::string sibling = test_sibling(path);
+  if (!fs::exists(sibling)) {
+    const bool unscaled = source.train.is_float() && source.train.windows().empty();
+    if (!with_test || unscaled) return source;
+    RawSource raw{.train = unpacked(source.train)};
+    return in_memory_with_test(raw);
+  }
+  check_sibling_link(sibling, path, options);
+  check_not_generated(sibling, path);
+  source.test = rescale(read_packed(sibling), units_of(source.train));
+  check_alike(source.train, path, *source.test, sibling);
+  for (const std::string& difference :
+       pixel_differences(source.train.pixel_info(), "the training split", source.test->pixel_info(), "its test split"))
+    source.train.add_findings({{Finding::kDoubtfulPixels, difference}});
+  return source;
+}
+
+}  // namespace agon
