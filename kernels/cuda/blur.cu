@@ -6,50 +6,49 @@ namespace agon::cuda {
 namespace {
 
 constexpr int kBlurTaps = 4;  // of the longest filter
-constexpr int kBlurRows = 4;  // per thread
 
-/// Computes kWidth channels of kBlurRows pixels of the blurred image, or of the input gradient. kDown is
+/// Computes kWidth channels of kRows pixels of the blurred image, or of the input gradient. kDown is
 /// BlurGeometry::down.
 template <int kWidth, int kDown>
 struct Blur {
+  static constexpr int kRows = 4 / kDown;
   StridedPtr<const float> from;
   StridedPtr<float> to;
-  ImageIndexer source, target, strips;  // A strip has kBlurRows rows of the target.
+  ImageIndexer source, target, strips;  // A strip has kRows rows of the target.
   uint32_t pad;
   uint32_t gap;  // 1 if a zero follows each source pixel, else 0
   int order;
   float scale;
+  float weights[kBlurTaps][kBlurTaps];
 
   /// Returns true if a position in the upsampled source has one of its `side` pixels. Negative positions wrap around.
   AGON_DEVICE_INLINE bool has_pixel(uint32_t position, uint32_t side) const {
     return (position & gap) == 0 && position >> gap < side;
   }
-  /// Returns a tap of the binomial filter [1, 1], [1, 2, 1] or [1, 3, 3, 1].
-  AGON_DEVICE_INLINE float weight(int tap) const { return tap == 0 || tap == order ? 1.f : static_cast<float>(order); }
 
   __device__ void operator()(int64_t r, uint32_t pack) const {
     using P = Pack<kWidth>;
     const Coord p = strips.coord(pack * kWidth);
-    const uint32_t first_row = p.h * kBlurRows, top = first_row * kDown - pad, left = p.w * kDown - pad;
-    P sums[kBlurRows] = {};
+    const uint32_t first_row = p.h * kRows, top = first_row * kDown - pad, left = p.w * kDown - pad;
+    P sums[kRows] = {};
 #pragma unroll
-    for (int i = 0; i < (kBlurRows - 1) * kDown + kBlurTaps; ++i) {
+    for (int i = 0; i < (kRows - 1) * kDown + kBlurTaps; ++i) {
       P values[kBlurTaps] = {};
 #pragma unroll
       for (int v = 0; v < kBlurTaps; ++v)
         if (v <= order && has_pixel(top + i, source.height()) && has_pixel(left + v, source.width()))
           values[v] = P::load(from.at(r) + source.index({p.b, (top + i) >> gap, (left + v) >> gap, p.c}));
 #pragma unroll
-      for (int row = 0; row < kBlurRows; ++row) {
+      for (int row = 0; row < kRows; ++row) {
         const int u = i - row * kDown;
         if (u < 0 || u >= kBlurTaps || u > order) continue;
         for (int v = 0; v < kBlurTaps; ++v)
           for (int lane = 0; lane < kWidth; ++lane)
-            sums[row][lane] = std::fma(weight(u) * weight(v), values[v][lane], sums[row][lane]);
+            sums[row][lane] = std::fma(weights[u][v], values[v][lane], sums[row][lane]);
       }
     }
 #pragma unroll
-    for (int row = 0; row < kBlurRows; ++row)
+    for (int row = 0; row < kRows; ++row)
       if (first_row + row < target.height())
         (sums[row] * scale).store(to.at(r) + target.index({p.b, first_row + row, p.w, p.c}));
   }
@@ -57,17 +56,22 @@ struct Blur {
 
 template <int kWidth, int kDown>
 void blur(Context& context, const ops::Blur& op, const BlurGeometry& g) {
-  const ImageIndexer strips(op.batch, ceil_div(g.target.height, kBlurRows), g.target.width, op.channels);
-  const Blur<kWidth, kDown> body{.from = op.backwards ? op.y : op.x,
-                                 .to = op.backwards ? op.x : op.y,
-                                 .source = {op.batch, g.source.height, g.source.width, op.channels},
-                                 .target = {op.batch, g.target.height, g.target.width, op.channels},
-                                 .strips = strips,
-                                 .pad = static_cast<uint32_t>(g.pad),
-                                 .gap = static_cast<uint32_t>(g.up - 1),
-                                 .order = static_cast<int>(op.order),
-                                 // The weights of the 2-D filter add up to 4^order.
-                                 .scale = op.scale / static_cast<float>(1 << 2 * op.order)};
+  const ImageIndexer strips(op.batch, ceil_div(g.target.height, Blur<kWidth, kDown>::kRows), g.target.width,
+                            op.channels);
+  Blur<kWidth, kDown> body{.from = op.backwards ? op.y : op.x,
+                           .to = op.backwards ? op.x : op.y,
+                           .source = {op.batch, g.source.height, g.source.width, op.channels},
+                           .target = {op.batch, g.target.height, g.target.width, op.channels},
+                           .strips = strips,
+                           .pad = static_cast<uint32_t>(g.pad),
+                           .gap = static_cast<uint32_t>(g.up - 1),
+                           .order = static_cast<int>(op.order),
+                           // The weights of the 2-D filter add up to 4^order.
+                           .scale = op.scale / static_cast<float>(1 << 2 * op.order)};
+  // The binomial filters are [1, 1], [1, 2, 1] and [1, 3, 3, 1].
+  const auto weight = [&](int tap) { return tap == 0 || tap == op.order ? 1.f : static_cast<float>(op.order); };
+  for (int u = 0; u <= op.order; ++u)
+    for (int v = 0; v <= op.order; ++v) body.weights[u][v] = weight(u) * weight(v);
   launch_each_index(context, op.replicas, strips.size() / kWidth, body);
 }
 

@@ -14,7 +14,9 @@ struct Rectangle {
   /// Calls visit(row, column) for each pixel, in row-major order.
   template <class Visit>
   AGON_DEVICE_INLINE void each(const Visit& visit) const {
+#pragma unroll 1  // Most windows are small, and unrolling would spill registers.
     for (uint32_t row = top; row < bottom; ++row)
+#pragma unroll 2
       for (uint32_t col = left; col < right; ++col) visit(row, col);
   }
 };

@@ -115,7 +115,7 @@ struct RowChunk {
 /// last block of a group adds up its chunks into the first, and the last of those calls reduction.finish(). They find
 /// each other by counters [replicas, tiles, groups + 1].
 template <int kWidth, class Reduction>
-__global__ void __launch_bounds__(kThreads)
+__global__ void __launch_bounds__(kThreads, 4)
     sum_row_chunks(RowShape shape, RowPartition partition, Reduction reduction, float* partial, uint32_t* counters) {
   constexpr int kSums = Reduction::kSums;
   const auto tiles = static_cast<uint32_t>(partition.tiles), chunks = static_cast<uint32_t>(partition.chunks);

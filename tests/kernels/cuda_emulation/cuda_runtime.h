@@ -25,7 +25,9 @@ struct dim3 {
   unsigned x = 1, y = 1, z = 1;
   constexpr dim3(unsigned x = 1, unsigned y = 1, unsigned z = 1) : x(x), y(y), z(z) {}
 };
-struct alignas(16) float4 {
+/// Has no alignment of its own, since GCC would merge a kernel's aligned and unaligned loads into an aligned one. The
+/// PTX interpreter checks alignment.
+struct float4 {
   float x, y, z, w;
 };
 
