@@ -6,7 +6,7 @@ import re
 import sys
 
 folder = sys.argv[1]
-STEPS = ("look", "auto", "tests", "speed", "pytorch", "train", "batches", "nccl", "bench", "sanitizer")
+STEPS = ("look", "auto", "tests", "speed", "stylegan2", "pytorch", "train", "batches", "nccl", "bench", "sanitizer")
 MODES = ("eager", "fused", "fused-compiled", "fused-graph", "grouped", "grouped-compiled", "grouped-graph")
 
 
@@ -87,6 +87,10 @@ if peers:
     version = next(iter(rows("pytorch.jsonl").values())).get("peer", "PyTorch")
     table([f"{version}, us/iteration", *MODES],
           [[what, *(f"{modes[mode]:.0f}" if mode in modes else "-" for mode in MODES)] for what, modes in peers.items()])
+
+if stylegan2 := rows("stylegan2.jsonl"):
+    table(["256 pixels, 4 workers with 8 images each", "ms/iteration", "s for 1,000 images"],
+          [[name, f"{1000 * row['seconds']:.1f}", f"{1000 * row['seconds'] / 32:.2f}"] for name, row in stylegan2.items()])
 
 if runs:
     table(["`agon train`", "workers", "iterations", "training, s", "evaluation, s", "scores"],

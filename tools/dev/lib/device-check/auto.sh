@@ -24,6 +24,6 @@ step_auto() {
   done
   echo 'The autotuner chose (the times are in cache/ in the archive):'
   cat "$AGON_CACHE"/autotune* 2>/dev/null | awk -F '\t' '{ print ($1 ~ /conv/ ? "convolutions:" : "GEMMs:"), $2 }' | sort | uniq -c
-  grep -hs FAILED "$AGON_CACHE"/autotune* | head -n 10 | cut -c 1-400 | grep . && status=1
+  grep -hs 'the autotuner \(skips\|drops\)' "$log"* "$results/commands.log" | head -n 10 | cut -c 1-400 | grep . && status=1
   return $status
 }

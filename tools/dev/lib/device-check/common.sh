@@ -62,6 +62,7 @@ measure() {
   grep -qsF "\"name\":\"$name\"" "$results/$file" && return
   limited "$limit" "$@" >"$log" 2>&1
   status=$?
+  grep -v '^{' "$log" >>"$results/commands.log"
   if [ $status -eq 0 ] && [[ $(tail -n 1 "$log") == '{'* ]]; then
     echo "$name: $(grep -v -m 1 '^agon-bench: ' "$log" | cut -c 1-200)"
     tail -n 1 "$log" | sed "s/^{/{\"name\":\"$name\",/" >>"$results/$file"
