@@ -1,7 +1,7 @@
 // Compares names as people read them.
 #include "datasets/class_names.h"
 
-#include <fmt/format.h>
+#include <fmt/ranges.h>
 #include <utf8proc.h>
 
 #include <cstdlib>
@@ -26,6 +26,11 @@ std::string composed(std::string_view text, int options) {
 
 bool is_ascii(std::string_view text) {
   return std::ranges::all_of(text, [](unsigned char c) { return c < 0x80; });
+}
+
+/// Returns the number of code points in `text`.
+int64_t utf8_length(std::string_view text) {
+  return std::ranges::count_if(text, [](unsigned char c) { return (c & 0xc0) != 0x80; });
 }
 
 /// Removes the zeros and the sign that do not change a decimal number. Works on text, to keep long IDs apart.
@@ -95,6 +100,36 @@ std::vector<std::string> look_alikes(const std::vector<std::string>& names) {
     if (!is_new && !are_letters) pairs.push_back(quoted_names({*first->second, name}));
   }
   return pairs;
+}
+
+std::map<std::string, std::string> respelled_labels(const std::map<std::string, int64_t>& counts, Findings& findings) {
+  std::map<std::string, std::vector<std::string>> spellings;  // by name_key()
+  for (const auto& [label, count] : counts)
+    if (const std::string key = name_key(label); utf8_length(key) > 1 && !is_numeric_class(key))
+      spellings[key].push_back(label);
+  std::map<std::string, std::string> respelled;
+  for (const auto& [key, labels] : spellings) {
+    const std::string usual = std::ranges::max(labels, {}, [&](const std::string& label) { return counts.at(label); });
+    for (const std::string& label : labels)
+      if (label != usual) respelled[label] = usual;
+  }
+  if (respelled.empty()) return respelled;
+  const auto& [first, usual] = *respelled.begin();
+  findings.push_back(
+      {Finding::kLayout,
+       fmt::format("Labels that differ only in case or spacing are one class, such as {}; --classes keeps them apart",
+                   quoted_names({usual, first}))});
+  return respelled;
+}
+
+void check_no_missing_mark(const std::vector<std::string>& labels, const std::string& source) {
+  const auto is_negative = [](const std::string& label) { return parse_double(label) < 0; };
+  if (labels.size() > 2 && std::ranges::all_of(labels, is_numeric_class) && std::ranges::contains(labels, "-1") &&
+      std::ranges::count_if(labels, is_negative) == 1)
+    fail(ErrorCode::kData,
+         "the label -1 in {} may mark samples without a label; remove these samples, or if it is a class, pass "
+         "--classes={:.300}",
+         source, fmt::format("{}", fmt::join(labels, ",")));
 }
 
 Findings class_warnings(const std::vector<std::string>& names) {

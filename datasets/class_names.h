@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <cmath>
+#include <map>
 #include <set>
 #include <string>
 #include <vector>
@@ -22,6 +23,15 @@ std::string name_key(std::string_view name);
 /// Returns a text for each pair of `names` that is easily confused, such as "Cat" and "cat", for use in a message.
 /// Single letters that differ in case, such as "A" and "a", count as distinct.
 std::vector<std::string> look_alikes(const std::vector<std::string>& names);
+
+/// Finds the labels that are other spellings of a more frequent one, with the same name_key(), and returns that one for
+/// each. `counts` has the number of samples of each label. Numbers and single letters stay distinct. Adds a note to
+/// `findings` if there are any.
+std::map<std::string, std::string> respelled_labels(const std::map<std::string, int64_t>& counts, Findings& findings);
+
+/// Throws Error(kData), naming `source`, if -1 is the only negative one of over two numeric labels, and so may mark
+/// samples without a label.
+void check_no_missing_mark(const std::vector<std::string>& labels, const std::string& source);
 
 /// Returns a warning for each kind of class name that is probably not meant as a class of its own: look_alikes(), marks
 /// of a missing label such as -1 and "None", and lists of labels.

@@ -83,9 +83,11 @@ set(AGON_CONVERT_SOURCES
     datasets/convert/list/index_reader.cpp
     datasets/convert/list/index_writer.cpp
     datasets/convert/list/inventory.cpp
+    datasets/convert/list/label_values.cpp
     datasets/convert/list/links.cpp
     datasets/convert/list/listing.cpp
     datasets/convert/list/looks.cpp
+    datasets/convert/list/numbered_names.cpp
     datasets/convert/list/path_pattern.cpp
     datasets/convert/list/path_words.cpp
     datasets/convert/list/pattern_layout.cpp

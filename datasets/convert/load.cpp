@@ -69,7 +69,8 @@ std::optional<RawSplit> training_split(const std::string& path, const ReadOption
   check_exists(path);
   if (!is_packed_file(path, options)) return hold_out(read_raw(path, options), options).train;
   const Dataset packed = read_packed(path);
-  if (packed.is_float() || changes_samples(packed, options) || !options.classes.empty()) return std::nullopt;
+  const bool changes_labels = !options.classes.empty() || options.labels == "none";
+  if (packed.is_float() || changes_samples(packed, options) || changes_labels) return std::nullopt;
   check_window_allowed(packed.pixel_info(), options, path);
   ReadingReport::add(packed.name(), warnings_among(packed.findings()));
   return fs::exists(test_sibling(path)) ? unpacked(packed) : hold_out({.train = unpacked(packed)}, options).train;

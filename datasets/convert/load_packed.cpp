@@ -13,6 +13,7 @@
 #include "datasets/io/signature.h"
 #include "datasets/packed.h"
 #include "datasets/pixel_text.h"
+#include "engine/text.h"
 #include "kernels/error.h"
 #include "kernels/runtime/log.h"
 
@@ -35,17 +36,50 @@ Dataset with_classes(const Dataset& data, const ReadOptions& options) {
   return Dataset(std::move(contents));
 }
 
-/// Logs a warning if `options` have settings that apply only to raw files, and so not to the packed `data` at `path`.
-void warn_about_raw_file_options(const Dataset& data, const std::string& path, const ReadOptions& options) {
-  const bool names_columns_or_patterns =
-      !(options.labels + options.group_column + options.images + options.conditions).empty();
-  const bool names_missing_sites = !options.site_column.empty() && data.annotations().sites.empty();
-  const bool maps_mask_values = options.mask_threshold || !options.mask_classes.empty();
-  if (options.has_window() || names_columns_or_patterns || names_missing_sites || maps_mask_values)
-    log_warning(
-        "{} is already converted, so --window, --labels, --mask-classes, --mask-threshold, patterns and columns have "
-        "no effect on it",
-        path);
+/// Returns `data` without its labels. The samples are not copied.
+Dataset without_labels(const Dataset& data) {
+  DatasetContents contents = data.contents();
+  contents.labels.clear();
+  contents.class_names.clear();
+  contents.annotations.soft_labels.clear();
+  return Dataset(std::move(contents));
+}
+
+/// Returns the flags among `options` that `data` cannot obey, because they apply only to raw files.
+std::vector<std::string> raw_file_flags(const Dataset& data, const ReadOptions& options) {
+  const auto names_source = [](const std::string& value) { return !value.empty() && value != "none"; };
+  const std::optional<Window>& window = data.pixel_info().window;
+  const bool has_other_window =
+      window && options.has_window() && (options.windows_each_file() || *options.fixed_window() != *window);
+  std::vector<std::string> flags;
+  for (const auto& [flag, is_given] :
+       {std::pair{"--images", !options.images.empty()},
+        {"--masks", options.has_mask_files()},
+        {"--conditions", !options.conditions.empty()},
+        {"--labels", names_source(options.labels)},
+        {"--attributes", names_source(options.attributes)},
+        {"--group-column", !options.group_column.empty()},
+        {"--site-column", !options.site_column.empty() && data.annotations().sites.empty()},
+        {"--mask-classes", !options.mask_classes.empty()},
+        {"--mask-ignore", !options.mask_ignore.empty()},
+        {"--mask-threshold", options.mask_threshold.has_value()},
+        {"--window", has_other_window}})
+    if (is_given) flags.emplace_back(flag);
+  return flags;
+}
+
+/// Throws Error(kUsage) if `options` have raw_file_flags() for the packed `data` at `path`. Only warns at sites, where
+/// the same options also serve other datasets, which may be raw.
+void check_raw_file_flags(const Dataset& data, const std::string& path, const ReadOptions& options) {
+  if (options.has_window() && !data.pixel_info().window)
+    log_warning("{} is already converted, so --window has no effect on it", path);
+  const std::vector<std::string> flags = raw_file_flags(data, options);
+  if (flags.empty()) return;
+  const std::string problem =
+      fmt::format("{} is already converted, so {} cannot apply to it", path, format_list(flags));
+  if (!options.data_dependent) return log_warning("{}", problem);
+  fail(ErrorCode::kUsage, "{}; remove {}, or convert the original files again", problem,
+       flags.size() > 1 ? "them" : "it");
 }
 
 /// Makes the checks of read_raw() for `data` that do not pass through it, and adds their findings.
@@ -75,18 +109,23 @@ DataSource converted_copy(const DataSource& source, const std::string& path, Rea
 
 bool changes_samples(const Dataset& data, const ReadOptions& options) {
   const bool stacks_conditions = data.conditions() && options.condition_channels > 0;
-  return changes_shape(data, options) || options.flip || options.splits_halves() || stacks_conditions ||
-         !(options.masks + options.attributes).empty();
+  const bool takes_labels_from_masks = options.labels == "none" && data.annotations().masks;
+  return changes_shape(data, options) || takes_labels_from_masks || options.flip || options.splits_halves() ||
+         stacks_conditions || !(options.masks + options.attributes).empty();
 }
 
 DataSource with_options(DataSource source, const std::string& path, const ReadOptions& options) {
+  if (options.labels == "none") {
+    source.train = without_labels(source.train);
+    if (source.test) source.test = without_labels(*source.test);
+  }
   if (!options.classes.empty()) {
     if (source.train.classes() == 0)
       fail(ErrorCode::kData, "--classes lists classes, but {} has no labels; remove it", path);
     source.train = with_classes(source.train, options);
     if (source.test) source.test = with_classes(*source.test, options);
   }
-  warn_about_raw_file_options(source.train, path, options);
+  check_raw_file_flags(source.train, path, options);
   if (changes_samples(source.train, options)) return converted_copy(source, path, options);
   check_packed_as_is(source.train, path, options);
   return source;

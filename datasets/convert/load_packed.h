@@ -12,8 +12,8 @@ namespace agon {
 /// have.
 bool changes_samples(const Dataset& data, const ReadOptions& options);
 
-/// Applies `options` to a packed or built-in dataset, and warns about options that apply only to raw files. The samples
-/// are copied only if the options change them.
+/// Applies `options` to a packed or built-in dataset, whose samples are copied only if the options change them. Throws
+/// Error(kUsage) for options that apply only to raw files.
 DataSource with_options(DataSource source, const std::string& path, const ReadOptions& options);
 
 /// Loads a packed file and its "-test" sibling. If there is no sibling and `with_test` is set, holds out a test split.

@@ -22,6 +22,13 @@ struct WindowOfEachFile {};
 /// than 8 bits use the window that their file declares, or else one that is computed from the data.
 using WindowOption = std::variant<std::monostate, Window, WindowOfEachFile>;
 
+/// Says what a mask lines up with, if its image has an EXIF orientation or another place in the patient.
+enum class MaskAlignment {
+  kUnknown,
+  kStored,   ///< the pixels or voxels as the image's file stores them
+  kUpright,  ///< the image as a viewer shows it
+};
+
 /// Says which files, columns and arrays belong to a dataset, and what they mean.
 struct ListOptions {
   std::string images;                ///< a PathPattern; empty: by convention
@@ -58,13 +65,14 @@ struct DecodeOptions : ListOptions, SplitOptions {
   WindowOption window;  ///< maps values to pixels
   int slice_axis = 2;   ///< NIfTI: the axis along which a volume is cut into images
   int64_t depth = 0;    ///< reads each file as one volume, with this many slices as channels; 0: each frame is an image
-  int64_t default_height = 0;            ///< pixels, for images of mixed sizes without `size`; 0: chosen by the reader
-  int64_t default_width = 0;             ///< pixels
-  bool exact_range = false;              ///< do not round a range of float samples that is computed from the data
-  bool keep_burned_in_text = false;      ///< read DICOM images that declare identifying text in their pixels
-  bool keeps_rgb = false;                ///< RGB files that look gray still get three channels
-  std::vector<int32_t> mask_classes;     ///< values or mask_color()s that become 0, 1, ...; empty: values are kept
-  std::vector<int32_t> mask_ignore;      ///< values or mask_color()s of pixels that are not annotated
+  int64_t default_height = 0;         ///< pixels, for images of mixed sizes without `size`; 0: chosen by the reader
+  int64_t default_width = 0;          ///< pixels
+  bool exact_range = false;           ///< do not round a range of float samples that is computed from the data
+  bool keep_burned_in_text = false;   ///< read DICOM images that declare identifying text in their pixels
+  bool keeps_rgb = false;             ///< RGB files that look gray still get three channels
+  std::vector<int32_t> mask_classes;  ///< values or mask_color()s that become 0, 1, ...; empty: values are kept
+  std::vector<int32_t> mask_ignore;   ///< values or mask_color()s of pixels that are not annotated
+  MaskAlignment mask_alignment = MaskAlignment::kUnknown;
   std::optional<double> mask_threshold;  ///< values from this one on become 1, and the others 0
 
   /// Returns true if --window was given, with either kind of value.

@@ -114,6 +114,12 @@ void read_annotation_options(const Keys& keys, ReadOptions& options) {
                 "-1, -100, 255 beside small classes, the borders of Pascal VOC, and nnU-Net's label ignore."));
   const std::string threshold = keys.text(
       "data.mask_threshold", "", "Value from which on a pixel of a mask is foreground, which makes masks binary.");
+  const std::string alignment = keys.choice(
+      "data.mask_alignment", "auto", {"auto", "stored", "upright"},
+      "What masks line up with if their images have an EXIF orientation or another affine: the stored pixels, or the "
+      "upright image; auto stops unless the sizes tell.");
+  if (alignment != "auto")
+    options.mask_alignment = alignment == "stored" ? MaskAlignment::kStored : MaskAlignment::kUpright;
   options.attributes = keys.text("data.attributes", "",
                                  "Source of attributes, which are numbers or several labels for each image: "
                                  "[FILE:]COLUMN,... of a table, names of arrays, or none; by default, an array "

@@ -73,6 +73,9 @@ std::string review_advice_lines(const Index& index) {
   if (!index.flaws.empty())
     text += fmt::format("warning: {} files are incomplete; the first: {}\n", index.flaws.size(), index.flaws.front());
   for (const std::string& doubt : index.doubts) text += fmt::format("warning: check the table: {}\n", doubt);
+  if (!index.unread_split_column.empty() && !index.has(&IndexRow::split))
+    text +=
+        fmt::format("warning: check the table: it lacks the splits that {}, may define\n", index.unread_split_column);
   if (!index.doubts.empty()) text += inventory_text(index.tree) + "\n";
   const auto marked_rows = std::ranges::count_if(index.rows, [](const IndexRow& row) { return !row.doubt.empty(); });
   if (marked_rows > 0) text += fmt::format("note: The column doubt marks {} rows\n", marked_rows);

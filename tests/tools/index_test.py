@@ -28,7 +28,7 @@ from ports import reserve_port  # noqa: E402
 interpreter.require_or_skip("PIL", "pandas", "pycocotools")
 import numpy as np  # noqa: E402
 import pandas  # noqa: E402
-from PIL import Image  # noqa: E402
+from PIL import Image, ImageOps  # noqa: E402
 from pycocotools import mask as rle  # noqa: E402
 from pycocotools.coco import COCO  # noqa: E402
 
@@ -329,12 +329,15 @@ class Patterns(Case):
                 self.refuse(source, says, "no.safetensors --skip-bad\n")
                 self.check(source + " --skip-bad", [i for i in range(40) if i != 3])
 
-    def test_splits_and_patients_that_a_reading_ignores_are_pointed_out(self):
+    def test_unread_splits_are_pointed_out_and_numbered_patients_stay_together(self) -> None:
         for i in range(40):
             photo(f"d/{('train', 'test')[i % 2]}/{'ab'[i // 20]}/{i}.png", i)
             photo(f"e/{'ab'[i // 20]}/patient{i // 2}_slice{i % 2}.png", i)
         self.read("d --images '*/{class}/*'", "The pattern has no {split}")
-        self.agon("data info e", 0, "seem to number patients")
+        self.agon("data convert e e.safetensors", 0, "The file names number patients")
+        train, test = ({i // 2 for i in packed(name)["numbers"]} for name in ("e.safetensors", "e-test.safetensors"))
+        self.assertTrue(test)
+        self.assertEqual(train ^ test, set(range(20)))
         for source in "d --images '{split}/{class}/*'", "e --images '{class}/{group}_*'", "e --hold-out no":
             self.assertNotRegex(self.agon(f"data info {source}"), "has no {split}|number patients")
 
@@ -455,7 +458,7 @@ class Pairs(Case):
         for i in range(6):
             Image.fromarray(np.vstack([scene(i), scene(10 + i)])).save(new(f"d/{i}.png"))
             scene(i, 2 * SIDE, SIDE).save(new(f"tall/{i}.jpg"), quality=20)
-        self.read("d", "one above the other")
+        self.refuse("d", "one above the other", "--paired no")
         for source in "d --paired no", "tall":
             self.assertNotIn("one above the other", self.agon(f"data info {source}"))
 
@@ -530,7 +533,8 @@ class Doubts(Case):
         os.remove("d/splits.json")
         for column in "split", "is_valid":
             new("d/t.csv").write_text(f"file,label,{column}\n" + "".join(f"{i}.png,{i % 3},{i // 20}\n" for i in range(24)))
-            self.read("d --labels t.csv", "warning: d: a column seems to define splits")
+            self.refuse("d --labels t.csv", f'the column "{column}"')
+            self.read("d --labels t.csv", "a column that may define splits is ignored")
 
     def test_files_that_agon_cannot_read_are_named_with_advice(self):
         photos("zipped/{1}/{0}.png"), photos("wild/{}.png", range(6))
@@ -754,7 +758,7 @@ class Tables(Case):
 
     def test_a_second_table_is_not_read(self):
         self.table.to_csv("d/t.csv"), self.table.to_csv("other.csv")
-        self.read("d/t.csv --labels other.csv:label", "other.csv is not read")
+        self.agon("data info d/t.csv --labels other.csv:label", 2, "other.csv cannot be read")
 
     def test_keys_without_zeros_beside_row_numbers(self):
         pandas.DataFrame({"id": np.float64([3, 4, 5, 0, 1, 2]), "label": list("bbbaaa")}).to_csv("d/t.csv")
@@ -841,6 +845,73 @@ class Tables(Case):
         self.assertEqual(site.wait(60), 0)
         generator, = pathlib.Path("site").rglob("generator.safetensors")
         self.agon(f"eval {generator.parent} --data d/images --extractor random --samples 4", 0, "column kind")
+
+
+class RightOrStopped(Case):
+    def put_table(self, header: str, cells: list[str], encoding: str = "utf-8") -> None:
+        """Writes d/t.csv with a row and an image for each of `cells`, which follow the name of the image."""
+        for i in range(len(cells)):
+            photo(f"d/{i}.png", i)
+        new("d/t.csv").write_text(header + "\n" + "".join(f"{i}.png,{cell}\n" for i, cell in enumerate(cells)), encoding)
+
+    def names(self, source: str, *says: str) -> list[str]:
+        """Returns the class of each training image, in the order of their numbers."""
+        train = self.read(source, *says)[0]
+        return [name for _, name in sorted(zip(train["numbers"], train["names"], strict=True))]
+
+    def test_a_named_column_needs_values(self) -> None:
+        self.put_table("file_name,patient_id,dx,visit,label", [f"P{i // 2},,,{i % 2}" for i in range(8)])
+        for source in "d --labels t.csv:dx --group-column patient_id", "d/t.csv --labels dx":
+            self.refuse(source, 'expected values in the column "dx"')
+        for source in "d --labels t.csv", "d/t.csv":
+            self.refuse(source + " --group-column visit", 'expected values in the column "visit"')
+            self.refuse(source + " --site-column visit", 'expected values in the column "visit"')
+
+    def test_marked_test_images_are_not_trained_on(self) -> None:
+        for column in "partition", "is_test":
+            self.put_table(f"file_name,label,{column}", [f"{i % 2},{i // 6}" for i in range(8)])
+            for source in "d --labels t.csv:label", "d/t.csv":
+                self.refuse(source, f'the column "{column}"', "--hold-out")
+                self.assertEqual(len(self.names(source)), 8)  # with --hold-out no
+
+    def test_spellings_and_missing_labels_are_no_classes(self) -> None:
+        self.put_table("file_name,label", ["cat", "Cat", "cat", "big dog", "big  dog", "big dog", "-1", "NaN", "?"])
+        for source in "d --labels t.csv", "d/t.csv":
+            self.assertEqual(self.names(source, "without a label"), ["cat"] * 3 + ["big dog"] * 3)
+        self.put_table("file_name,label", ["-1", "0", "1"])
+        self.refuse("d/t.csv", "--classes=-1,0,1")
+        self.assertEqual(self.names("d/t.csv --classes=-1,0,1"), ["-1", "0", "1"])
+
+    def test_class_folders_in_two_spellings(self) -> None:
+        for i, folder in enumerate(["train/cat", "train/cat", "train/dog", "test/Cat", "test/dog"]):
+            photo(f"d/{folder}/{i}.png", i)
+        self.check("d", range(3), [3, 4], lambda i: "dog" if i in (2, 4) else "cat", masks=False)
+        self.assertEqual(self.read("d --classes cat,Cat,dog")[1]["names"], ["Cat", "dog"])
+
+    def test_flags_for_a_packed_file_are_obeyed_or_refused(self) -> None:
+        self.put_table("file_name,label", ["cat", "dog"] * 4)
+        self.read("d/t.csv")
+        self.agon("data info out/d.safetensors --labels none", 0, "no labels")
+        for flag in "--labels label", "--group-column who", "--images '*'", "--conditions '*'", "--mask-threshold 1":
+            self.agon(f"data info out/d.safetensors {flag}", 2, f"so {flag.split()[0]} cannot apply")
+
+    def test_masks_of_turned_photos(self) -> None:
+        for width, turn in (24, 3), (16, 6), (24, 6), (24, 7):
+            stored = Image.new("L", (width, 16))
+            stored.paste(255, (1, 2, 7, 5))
+            exif = Image.Exif()
+            exif[0x112] = turn
+            stored.save(new("d/images/0.png"), exif=exif)
+            with Image.open("d/images/0.png") as file:
+                upright = np.asarray(ImageOps.exif_transpose(file))
+            for alignment, drawn in ("stored", np.asarray(stored)), ("upright", upright):
+                with self.subTest(width=width, turn=turn, alignment=alignment):
+                    Image.fromarray(drawn).save(new("d/masks/0.png"))
+                    if upright.shape == (16, width):
+                        self.refuse("d", "EXIF orientation", "--mask-alignment")
+                    else:
+                        np.testing.assert_array_equal(self.read("d")[0]["masks"], [upright])
+                    np.testing.assert_array_equal(self.read(f"d --mask-alignment {alignment}")[0]["masks"], [upright])
 
 
 unittest.main()

@@ -133,7 +133,9 @@ class ReadingTest(Case):
         self.agon("data info d", 3, "opposite order")
         for affine in np.diag([2.0, 2, 2, 1]), np.eye(4) + 5 * np.eye(4, k=3):
             put("d/masks/0.nii", masks, affine=affine)
-            self.read("d", says="another spacing or origin")
+            self.agon("data info d", 3, "another spacing or origin")
+            self.agon("data info d --mask-alignment upright", 3, "another spacing or origin")
+            self.assertEqual(self.read("d --mask-alignment stored", says="voxel by voxel")["masks"].sum(), masks.sum())
         put("d/masks/0.nii", masks, affine=np.eye(4) + 0.01 * np.eye(4, k=3))
         self.read("d")
         self.assertNotIn("warning", self.stderr)

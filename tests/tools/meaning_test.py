@@ -223,11 +223,20 @@ class Names(Case):
         np.savez("x.npz", x=noise(3, 8, 8), y=[NFD, NFC, "x"])
         self.assertEqual(self.convert("x.npz")["class_names"], ["x", NFC])
 
+    def test_spellings_of_a_class_in_an_array(self) -> None:
+        for usual, other in ("cat", "Cat"), ("cat", "cat "), ("cat", "cat\u200b"), ("no finding", "no\xa0finding"), ("a b", "a_b"):
+            with self.subTest(other):
+                np.savez("x.npz", x=noise(3, 8, 8), y=[other, usual, usual])
+                self.assertEqual(self.convert("x.npz")["names"], [usual] * 3)
+
+    def test_minus_one_in_an_array(self) -> None:
+        np.savez("x.npz", x=noise(3, 8, 8), y=[-1, 0, 1])
+        self.assertIn("--classes=-1,0,1", self.agon("data info x.npz", 3))
+        self.assertEqual(self.convert("x.npz --classes=-1,0,1")["names"], ["-1", "0", "1"])
+
     def test_doubtful_classes(self):
-        for names, message in [(["cat", "Cat"], "trained as two"), (["cat", "cat "], "trained as two"),
-                               (["cat", "cat\u200b"], "trained as two"), (["no finding", "no\xa0finding"], "trained as two"),
-                               (["a b", "a_b"], "trained as two"), (["1", "01"], "trained as two"), (["1", "1.0"], "trained as two"),
-                               ([-1, 0, 1], '"-1" may stand for a missing'), (["a", "nan"], "missing label"), (["a", ""], "missing label"),
+        for names, message in [(["1", "01"], "trained as two"), (["1", "1.0"], "trained as two"),
+                               (["a", "nan"], "missing label"), (["a", ""], "missing label"),
                                (["cat", "\u0441at"], "trained as two"), (["HER2-", "HER2\u2212"], "trained as two"),
                                (["True", "1"], "trained as two"), (["True", "False"], None),
                                (["Edema", "Edema|Mass"], "look like lists"),
@@ -268,11 +277,19 @@ class Names(Case):
 
 class Pixels(Case):
     @needs("dicom")
+    def test_ct_gets_one_window(self) -> None:
+        for name, window in ("0", {"WindowCenter": 40, "WindowWidth": 400}), ("1", {"WindowCenter": -600, "WindowWidth": 1500}), ("2", {}):
+            put_dicom(f"d/{name}.dcm", **CT | window)
+        np.testing.assert_allclose(self.convert("d")["images"][:, 0], [windowed(RAMP - 1000, -1350, 239)] * 3, atol=0.501)
+        self.assertNotIn("warning", self.said)
+
+    @needs("dicom")
     def test_files_that_differ(self):
         window = dict(WindowCenter=40, WindowWidth=400)
         for n, (one, other, message) in enumerate([
             ({}, {}, None),
-            ({}, dict(WindowCenter=-600, WindowWidth=1500), "own windows differ, so the same value becomes different pixels: -1350:149 (1) and -160:239 (1)"),
+            ({"Modality": "MR"}, {"Modality": "MR", "WindowCenter": -600, "WindowWidth": 1500},
+             "own windows differ, so the same value becomes different pixels: -1350:149 (1) and -160:239 (1)"),
             ({}, dict(Modality="MR"), "differ in modality, but are read as one kind of image: CT (1) and MR (1)"),
             (dict(ImageOrientationPatient=[1, 0, 0, 0, 1, 0]), dict(ImageOrientationPatient=[-1, 0, 0, 0, 0.1, -0.99]), "LP (1) and RI (1)"),
             (dict(PatientOrientation=["L", "F"]), dict(PatientOrientation=["R", "F"]), "LI (1) and RI (1)"),

@@ -4,6 +4,7 @@
 
 #include "datasets/class_names.h"
 #include "datasets/convert/list/conventions.h"
+#include "datasets/convert/list/numbered_names.h"
 #include "datasets/convert/list/path_words.h"
 #include "datasets/convert/options.h"
 
@@ -149,28 +150,8 @@ std::string doubt_loose_masks(const FileTree& tree, const Rows& rows) {
   return fmt::format("many files look like masks, such as {}, but would be read as images", masks[0]);
 }
 
-const Words kPatientWords = {"patient", "pat", "pid", "subject", "subj", "sub", "participant", "case"},
-            kPartWords = {"study", "series", "part", "chunk", "shard", "batch", "fold", "subset"};
+const Words kPartWords = {"study", "series", "part", "chunk", "shard", "batch", "fold", "subset"};
 const Words kNumberedClassWords = {"class", "cls", "category", "obj", "object"};
-
-/// Finds the first word of `name` that is among `counted` and is followed by a number. Returns the word with its
-/// number, such as "sub01" for "sub-01_T1", or "" if there is none.
-std::string numbered_word(std::string_view name, const Words& counted) {
-  const Words words = words_of(name);
-  for (size_t i = 0; i + 1 < words.size(); ++i)
-    if (is_among(ascii_lower(words[i]), counted) && has_digit(words[i + 1]))
-      return fmt::format("{}{}", words[i], words[i + 1]);
-  return {};
-}
-
-/// Returns true if the file names number sets of files with a word from `counted`, as in "patient3_a" and "patient3_b":
-/// there are several such numbers, and most occur in more than one file.
-bool names_number_sets(const Rows& rows, const Words& counted) {
-  std::unordered_map<std::string, size_t> sets;  // their numbers of files
-  for (const IndexRow& row : rows) ++sets[numbered_word(stem_of(row.file), counted)];
-  const auto has_several = [](const auto& set) { return !set.first.empty() && set.second > 1; };
-  return sets.size() > 1 && 2 * std::ranges::count_if(sets, has_several) > std::ssize(sets);
-}
 
 /// Returns true for the folders of patients, studies and parts of a download, such as sub-01 and images_part_2.
 bool is_numbered_folder(const std::string& name) {
@@ -324,13 +305,6 @@ void note_unread_names(Index& index, const ReadOptions& options) {
   if (!unread_splits.empty())
     index.findings.push_back(
         {Finding::kLayout, "The pattern has no {split}, so the dataset's own splits are mixed", unread_splits});
-
-  const bool knows_patients = index.has(&IndexRow::group) || index.layouts.contains(Layout::kDicom);
-  if (options.holds_out() && !knows_patients && names_number_sets(index.rows, kPatientWords))
-    index.findings.push_back({Finding::kSplitsOverlap,
-                              "the file names seem to number patients, whose images may be on both sides of the "
-                              "held-out split; write {group} for that part of the names in --images",
-                              "such as " + index.rows.front().file});
 }
 
 void find_doubts(Index& index, const ReadOptions& options, bool compares_images) {

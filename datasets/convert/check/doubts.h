@@ -12,7 +12,7 @@ namespace agon {
 /// each suspicion. With `compares_images`, also decodes some images to find masks and pairs among them.
 void find_doubts(Index& index, const ReadOptions& options, bool compares_images);
 
-/// Adds a note or a warning to index.findings if the paths seem to name classes, splits or patients that the rows lack.
+/// Adds a note or a warning to index.findings if the paths seem to name classes or splits that the rows lack.
 void note_unread_names(Index& index, const ReadOptions& options);
 
 /// Appends a message to index.doubts for unread archives, tables, lists and annotations in Index::other_files.

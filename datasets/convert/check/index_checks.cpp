@@ -38,7 +38,7 @@ void check_flaws(const Index& index, const ReadOptions& options) {
                    "leave such files out, if the patterns are right", {"--skip-bad"});
 }
 
-void check_halves(Index& index, const ReadOptions& options) {
+void check_halves(const Index& index, const ReadOptions& options) {
   const bool has_partners = index.has(&IndexRow::mask) || index.has(&IndexRow::condition);
   if (!options.paired.empty() || options.reads_generated_samples || has_partners) return;
   const Paths files = index.files();
@@ -48,10 +48,23 @@ void check_halves(Index& index, const ReadOptions& options) {
          "the other with --paired left or --paired right, or pass --paired no if each file is one image",
          index.tree.name, index.rows.front().file);
   if (are_stacked_pairs(index.tree, files))
-    index.findings.push_back({Finding::kDoubtfulPixels,
-                              "the files seem to hold two images, one above the other, but each is read as one; save "
-                              "the halves in two folders for --images and --conditions, or pass --paired no",
-                              "such as " + index.rows.front().file});
+    fail(
+        ErrorCode::kData,
+        "the files in {}, such as {}, seem to hold two images, one above the other; save the halves in two folders for "
+        "--images and --conditions, or pass --paired no if each file is one image",
+        index.tree.name, index.rows.front().file);
+}
+
+void check_unread_splits(Index& index, const SplitOptions& options) {
+  if (index.unread_split_column.empty() || index.has(&IndexRow::split)) return;
+  if (options.hold_out.has_value())
+    return index.findings.push_back(
+        {Finding::kLayout, "With --hold-out, a column that may define splits is ignored", index.unread_split_column});
+  fail(ErrorCode::kData,
+       "{}, seems to mark test images, which would be trained on; write train, val or test in it, or pass --hold-out "
+       "yes "
+       "or --hold-out no to ignore it",
+       index.unread_split_column);
 }
 
 }  // namespace agon

@@ -13,8 +13,12 @@ void check_doubts(const Index& index);
 /// image has one.
 void check_flaws(const Index& index, const ReadOptions& options);
 
-/// Throws Error(kData) if the files seem to hold pairs side by side, and nobody has said whether they do. Adds a
-/// warning for pairs one above the other, which no option reads.
-void check_halves(Index& index, const ReadOptions& options);
+/// Throws Error(kData) if the files seem to hold pairs, side by side or one above the other, and nobody has said
+/// whether they do.
+void check_halves(const Index& index, const ReadOptions& options);
+
+/// Throws Error(kData) if the rows have no splits although a column seems to define some. Only adds a note if
+/// --hold-out says how to split them.
+void check_unread_splits(Index& index, const SplitOptions& options);
 
 }  // namespace agon

@@ -62,9 +62,11 @@ bool DecodeJob::start(ImageHeader stored, int64_t max_pixels_per_byte, int orien
     if (stored.frames > kMaxFrames)
       fail(ErrorCode::kData, "{} has {} frames, expected at most {}; split it first", path_, stored.frames, kMaxFrames);
   }
+  if (options_.exif_orientation != 0) orientation = options_.exif_orientation;
   orientation_ = orientation >= 2 && orientation <= 8 ? orientation : 1;
   header_ = std::move(stored);
   header_.format = format_;
+  header_.exif_orientation = orientation_;
   if (orientation_ >= 5) std::swap(header_.height, header_.width);
   header_.flips_columns = orientation_ == 2 || orientation_ == 3 || orientation_ == 6 || orientation_ == 7;
   header_.flips_rows = orientation_ == 3 || orientation_ == 4 || orientation_ == 7 || orientation_ == 8;

@@ -21,6 +21,7 @@ struct FrameOptions {
   int slice_axis = 2;  ///< NIfTI: the axis along which a volume is cut into frames
   /// Divides the frames' height and width by 1, 2, 4 or 8, rounding up. Needs an ImageHeader::reducible_from.
   int reduction = 1;
+  int exif_orientation = 0;  ///< 1 to 8 replaces the orientation that the file declares
 };
 
 /// Describes an image file. All frames of a file have the same shape.
@@ -48,6 +49,7 @@ struct ImageHeader {
   int64_t stacked = 1;     ///< each run of this many gray frames holds the channels of one image, as in ImageJ
   /// Is the offset of the compressed pixels, in bytes, if the file supports FrameOptions::reduction (JPEG); else 0.
   size_t reducible_from = 0;
+  int exif_orientation = 1;         ///< 1 to 8; the frames are already turned by it
   bool flips_rows = false;          ///< the EXIF orientation reverses the order of the frame's rows
   bool flips_columns = false;       ///< the EXIF orientation reverses the order of the frame's columns
   bool has_burned_in_text = false;  ///< DICOM: the file declares that its pixels identify the patient

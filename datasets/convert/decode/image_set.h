@@ -52,6 +52,7 @@ struct ImageSet {
   int64_t median_side = 0;  ///< see RawSplit::median_side
   Window window;            ///< of the high-depth frames that have none of their own; {0, 0} if there are none
   std::map<std::string, int64_t> own_windows;  ///< numbers of frames, by window_text()
+  bool ignores_own_windows = false;            ///< `window` applies to all high-depth frames
   Findings findings = listing.findings;
   PixelInfo info = listing.pixel_info;
   std::once_flag checked, hashed;

@@ -44,7 +44,8 @@ void window_each_file(ImageSet& set) {
 struct WindowEvidence {
   std::vector<float> sample;         // pixel values; their order depends on the threads, but their percentiles do not
   std::optional<Window> type_range;  // Frame::range of the frames without a window; Window() if their ranges differ
-  int64_t with_own = 0;              // number of frames whose file declares a window
+  Window own_span{INFINITY, -INFINITY};  // covers all windows that files declare
+  int64_t with_own = 0;                  // number of frames whose file declares a window
 };
 
 /// Appends up to `count` color values of frame `index` of `file` to `sample`, at random if it has more. Skips
@@ -75,6 +76,8 @@ WindowEvidence gather_window_evidence(ImageSet& set, const RawSource& source, in
     const std::lock_guard lock(guard);
     if (frame.window) {
       ++evidence.with_own;
+      evidence.own_span = {std::min(evidence.own_span.low, frame.window->low),
+                           std::max(evidence.own_span.high, frame.window->high)};
       set.info.window = frame.window;  // note_windows(set) resets it if there are others
       ++set.own_windows[window_text(*frame.window)];
       return;
@@ -105,7 +108,7 @@ FileValues examine_file_values(ImageSet& set, const ImageFile& file) {
   const int64_t colors = channels - has_alpha(file.header);
   FileValues values;
   decode_or_fail(set, file, [&](int64_t, Frame& frame) {
-    if (frame.window && !set.options.fixed_window()) return;
+    if (frame.window && !set.ignores_own_windows) return;
     values.is_inverted = frame.inverted;
     if (has_nan(frame) && !set.warned_of_nan.exchange(true))
       set.findings.push_back(
@@ -121,6 +124,18 @@ FileValues examine_file_values(ImageSet& set, const ImageFile& file) {
   return values;
 }
 
+/// Maps all frames by `window`, in place of their files' own windows, so that a Hounsfield value has one gray level.
+void use_one_ct_window(ImageSet& set, const Window& window) {
+  set.window = window;
+  set.ignores_own_windows = true;
+  set.own_windows.clear();
+  set.findings.push_back(
+      {Finding::kPixels,
+       fmt::format("The CT files differ in their windows, so all were mapped to 0..255 by {}, which covers these; "
+                   "--window LOW:HIGH sets another.",
+                   window_text(window))});
+}
+
 }  // namespace
 
 void choose_window(ImageSet& set, const RawSource& source) {
@@ -129,6 +144,7 @@ void choose_window(ImageSet& set, const RawSource& source) {
   if (set.options.windows_each_file()) return window_each_file(set);
   if (const Window* fixed = set.options.fixed_window()) {
     set.window = *fixed;
+    set.ignores_own_windows = true;
     set.findings.push_back(
         {Finding::kPixels,
          high_depth_frames > 0
@@ -139,6 +155,12 @@ void choose_window(ImageSet& set, const RawSource& source) {
   if (high_depth_frames == 0) return;
 
   WindowEvidence evidence = gather_window_evidence(set, source, high_depth_frames);
+  const bool windows_differ = set.own_windows.size() + (evidence.with_own < high_depth_frames) > 1;
+  const auto is_other_modality = [](const ImageFile& file) {
+    return file.header.is_high_depth && file.header.declared.modality != "CT";
+  };
+  if (windows_differ && std::ranges::none_of(set.files, is_other_modality))
+    return use_one_ct_window(set, evidence.own_span);
   if (evidence.with_own > 0)
     set.findings.push_back(
         {Finding::kPixels, fmt::format("{} of {} images of more than 8 bits were mapped to 0..255 by their file's own "
@@ -215,7 +237,7 @@ void survey_values(ImageSet& set) {
 }
 
 std::vector<uint8_t> apply_window(ImageSet& set, const ImageFile& file, const Frame& frame) {
-  const bool uses_common_window = set.options.fixed_window() || !frame.window;
+  const bool uses_common_window = set.ignores_own_windows || !frame.window;
   const Window window = file.window.value_or(uses_common_window ? set.window : *frame.window);
   std::vector<uint8_t> pixels(frame.values.size());
   const Window mapping = frame.inverted ? Window{window.high, window.low} : window;

@@ -10,10 +10,14 @@
 #include "datasets/convert/list/file_kinds.h"
 #include "datasets/convert/list/image_list.h"
 #include "datasets/convert/list/index_reader.h"
+#include "datasets/convert/list/label_values.h"
 #include "datasets/convert/list/listing.h"
+#include "datasets/convert/list/numbered_names.h"
 #include "datasets/convert/list/path_pattern.h"
 #include "datasets/convert/list/table.h"
+#include "datasets/convert/list/table_columns.h"
 #include "datasets/convert/reader.h"
+#include "datasets/name_list.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 
@@ -78,6 +82,7 @@ Index make_index(FileTree tree, const ReadOptions& options, std::string_view suf
     const bool is_layout_guessed = options.images.empty();
     if (is_layout_guessed && index.doubts.empty()) find_doubts(index, options, /*compares_images=*/suffix.empty());
     note_unread_names(index, options);
+    if (options.holds_out()) group_numbered_patients(index);
   }
   skip_other_files(index);
   return index;
@@ -93,11 +98,14 @@ ImageFiles list_image_files(const SourceFiles& source, const ReadOptions& option
     Table table = parse_table(read_text(path), path);
     FileTree tree = open_root(table, options);
     index = parse_index(std::move(table), std::move(tree), options);
+    check_named_columns(index.rows, columns_after_file(options.labels), options, path);
+    settle_labels(index, options);
   } else {
     index = make_index(source.tree(), options, suffix);
   }
   check_doubts(index);
   check_flaws(index, options);
+  check_unread_splits(index, options);
   if (suffix.empty()) check_halves(index, options);
   return image_files_of(std::move(index), options);
 }

@@ -47,13 +47,14 @@ struct Index {
   std::vector<IndexRow> rows;
   std::vector<std::string> class_names;  ///< in order, if the source lists them
   Findings findings;
-  Paths other_files;               ///< files that are no images, and of which no step has made use yet
-  Paths unreadable;                ///< files and folders that cannot be read, but may be or hold images
-  Paths doubts;                    ///< messages on why the detected layout may be wrong; any of them stops the command
-  Paths flaws;                     ///< a message for each file that lacks its partner, or has contradictory rows
-  std::set<Layout::Kind> layouts;  ///< how the rows were made; masks, conditions and splits show in the rows instead
-  std::string class_pattern;       ///< the path pattern by which folders became classes; else empty
-  bool groups_are_given = false;   ///< the user has stated the groups, so they override DICOM's PatientID
+  Paths other_files;                ///< files that are no images, and of which no step has made use yet
+  Paths unreadable;                 ///< files and folders that cannot be read, but may be or hold images
+  Paths doubts;                     ///< messages on why the detected layout may be wrong; any of them stops the command
+  Paths flaws;                      ///< a message for each file that lacks its partner, or has contradictory rows
+  std::set<Layout::Kind> layouts;   ///< how the rows were made; masks, conditions and splits show in the rows instead
+  std::string class_pattern;        ///< the path pattern by which folders became classes; else empty
+  std::string unread_split_column;  ///< a column that is named like one of splits, but has other values; for messages
+  bool groups_are_given = false;    ///< the user has stated the groups, so they override DICOM's PatientID
 
   /// Returns the image of each row.
   Paths files() const;

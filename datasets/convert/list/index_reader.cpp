@@ -12,7 +12,6 @@
 #include "datasets/convert/list/table_columns.h"
 #include "datasets/name_list.h"
 #include "engine/text.h"
-#include "kernels/runtime/log.h"
 
 namespace agon {
 namespace {
@@ -117,13 +116,13 @@ bool lists_its_classes(const Index& index) {
   return known.size() == index.class_names.size();
 }
 
-/// Warns if --labels or --attributes name another table than the index, which is then not read.
-void warn_about_other_tables(const Table& table, const ListOptions& options) {
+/// Throws Error(kUsage) if --labels or --attributes name another table than the index.
+void check_no_other_table(const Table& table, const ListOptions& options) {
   for (const std::string& flag : {options.labels, options.attributes})
     if (const fs::path file = flag.substr(0, column_colon(flag));
         is_table_name(file.string()) && file.filename() != fs::path(table.name).filename())
-      log_warning("warning: {} is not read, because {} is a table itself; copy the column into it", file.string(),
-                  table.name);
+      fail(ErrorCode::kUsage, "{} cannot be read, because {} is a table itself; copy the column into it", file.string(),
+           table.name);
 }
 
 /// Holds the columns of an index that name files, or that only describe the index itself.
@@ -307,7 +306,7 @@ void fail_for_file(const Table& table, size_t row, const std::string& cell, cons
 }
 
 Index parse_index(Table table, FileTree tree, const ListOptions& options) {
-  warn_about_other_tables(table, options);
+  check_no_other_table(table, options);
   const ReservedColumns reserved = find_reserved_columns(table);
   const bool may_list_classes = table.find({"label"}) && table.class_names.empty() && options.labels.empty();
   if (may_list_classes) table.class_names = listed_names(table, kClassesColumn);
@@ -317,6 +316,7 @@ Index parse_index(Table table, FileTree tree, const ListOptions& options) {
               .class_names = table.class_names,
               .findings = columns.findings,
               .layouts = {Layout::kTable},
+              .unread_split_column = columns.unread_split_column(),
               .groups_are_given = true};
   RowFileResolver files(table, reserved, options, index);
   GroupSplitChecker groups(table);

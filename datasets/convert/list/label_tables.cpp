@@ -1,6 +1,7 @@
 // Matches the rows of a dataset's own tables to its image files, and copies their values into the index.
 #include "datasets/convert/list/label_tables.h"
 
+#include <ranges>
 #include <set>
 
 #include "datasets/class_names.h"
@@ -195,19 +196,6 @@ IndexRow read_row_or_doubt(const Table& table, const TableColumns& columns, size
   return row;
 }
 
-/// Warns about each column with a name such as "split" or "is_test", if no image has been assigned to a split.
-void note_unread_split_columns(const Table& table, const Rows& rows, Index& index) {
-  for (const std::string& name : table.columns) {
-    const bool names_splits = is_among(name_key(name), {"split", "partition", "subset", "set"}) ||
-                              (!split_word(name).empty() && name_key(name).starts_with("is"));
-    const auto lacks_split = [](const auto& entry) { return entry.second.values.split.empty(); };
-    if (names_splits && !index.has(&IndexRow::split) && std::ranges::all_of(rows, lacks_split))
-      index.findings.push_back({Finding::kUnreadTable,
-                                "a column seems to define splits, but its values are not train, val and test",
-                                fmt::format("{} of {}", name, table.name)});
-  }
-}
-
 /// Matches the rows of `table` to `images`, and adds findings to `index`. An image whose row is malformed, ambiguous or
 /// contradicted gets only a message, in IndexRow::doubt. Throws Error(kData) if the table names no image, or lacks a
 /// requested column.
@@ -243,7 +231,7 @@ Rows match_table(Table& table, const TableRequest& request, const ListOptions& o
     }
   }
   add_findings(index.findings, columns.findings);
-  note_unread_split_columns(table, rows, index);
+  if (index.unread_split_column.empty()) index.unread_split_column = columns.unread_split_column();
   if (!unmatched.empty())
     index.findings.push_back(
         {Finding::kUnreadTable,
@@ -360,6 +348,12 @@ void read_label_tables(Index& index, const ListOptions& options) {
          "expected a table in {} that names the images and has the columns that were given, found none{}; name it with "
          "--labels FILE:COLUMN",
          index.tree.name, problem);
+  const auto names_column = [](const TableRequest& request) {
+    return !request.label.empty() && request.label != "none";
+  };
+  const auto named = std::ranges::find_if(requests, names_column);
+  check_named_columns(rows | std::views::values | std::ranges::to<std::vector>(),
+                      named == requests.end() ? "" : named->label, options, "the tables of " + index.tree.name);
   const auto says_something = [](const auto& entry) { return has_table_values(entry.second); };
   if (names_labels && !names_groups_or_sites && std::ranges::none_of(rows, says_something))
     fail(ErrorCode::kData, "no column of {} is obviously the label; name it, as in --labels {}", requests[0].path,

@@ -13,9 +13,11 @@
 #include "datasets/convert/list/file_kinds.h"
 #include "datasets/convert/list/index_reader.h"
 #include "datasets/convert/list/inventory.h"
+#include "datasets/convert/list/label_values.h"
 #include "datasets/convert/list/path_pattern.h"
 #include "datasets/convert/list/path_words.h"
 #include "datasets/convert/list/table.h"
+#include "datasets/convert/list/table_columns.h"
 #include "datasets/image/encode.h"
 #include "datasets/io/signature.h"
 #include "datasets/parallel.h"
@@ -210,6 +212,7 @@ void append_rows_of_table(Table table, const std::string& path, const ListOption
     rows.push_back(std::move(row));
   }
   index.class_names = std::move(part.class_names);
+  if (index.unread_split_column.empty()) index.unread_split_column = part.unread_split_column;
   std::ranges::move(part.tree.skipped, std::back_inserter(index.tree.skipped));
   add_findings(index.findings,
                {{Finding::kLayout, fmt::format("The images are those that {} lists", base_name(path))}});
@@ -248,6 +251,7 @@ bool read_own_tables(Index& index, const ListOptions& options) {
   if (tables_read.empty()) return false;
 
   std::erase_if(index.other_files, [&](const std::string& path) { return tables_read.contains(path); });
+  check_named_columns(rows, options.labels, options, "the tables of " + index.tree.name);
   skip_images_without_row(rows, options, index);
   index.rows = std::move(rows);
   index.layouts.insert(Layout::kTable);
@@ -352,6 +356,7 @@ Index list_rows(FileTree tree, const ListOptions& user_options, std::string_view
   const bool needs_tables = make_index_rows(index, options);
   drop_unwanted_labels_and_masks(index, options);
   if (needs_tables) require_import("reading " + index.tree.name + " with a table").read_label_tables(index, options);
+  settle_labels(index, options);
   return index;
 }
 

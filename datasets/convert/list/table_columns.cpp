@@ -296,4 +296,36 @@ IndexRow TableColumns::read(size_t i) const try {
   fail(error.code(), "{}: {}", table_.name, error.what());
 }
 
+std::string TableColumns::unread_split_column() const {
+  for (size_t column = 0; column < table_.columns.size(); ++column) {
+    const std::string& name = table_.columns[column];
+    const bool names_splits = is_among(name_key(name), {"split", "partition", "subset", "set"}) ||
+                              (!split_word(name).empty() && name_key(name).starts_with("is"));
+    if (!names_splits || is_published(column) || column == group) continue;
+    std::set<std::string> values;
+    for (const std::vector<std::string>& row : table_.rows) values.insert(cell_value(row[column]));
+    values.erase("");
+    if (values.size() > 1 && std::ranges::any_of(values, &std::string::empty, split_word))
+      return fmt::format("the column \"{}\" of {}, with values such as \"{:.40}\" and \"{:.40}\"", name, table_.name,
+                         *values.begin(), *values.rbegin());
+  }
+  return {};
+}
+
+void check_named_columns(std::span<const IndexRow> rows, const std::string& label, const ListOptions& options,
+                         const std::string& source) {
+  const auto check = [&](const char* flag, const std::string& column, const auto& has_value) {
+    const auto is_read = [&](const IndexRow& row) { return has_value(row) || !row.doubt.empty(); };
+    if (!column.empty() && !rows.empty() && std::ranges::none_of(rows, is_read))
+      fail(ErrorCode::kData,
+           "expected values in the column \"{}\" of {}, found none; fill it, or choose another with {}", column, source,
+           flag);
+  };
+  const bool names_label = label != "none" && !is_table_name(label);
+  check("--labels", names_label ? label : "",
+        [](const IndexRow& row) { return !row.label.empty() || !row.attribute_cells.empty(); });
+  check("--group-column", options.group_column, [](const IndexRow& row) { return !row.group.empty(); });
+  check("--site-column", options.site_column, [](const IndexRow& row) { return !row.site.empty(); });
+}
+
 }  // namespace agon

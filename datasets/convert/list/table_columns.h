@@ -3,6 +3,7 @@
 
 #include <map>
 #include <optional>
+#include <span>
 #include <string>
 #include <vector>
 
@@ -25,6 +26,9 @@ class TableColumns {
 
   /// Returns the values of row `i`, without files. Throws Error(kData) for an invalid cell.
   IndexRow read(size_t i) const;
+  /// Describes a column with a name such as "partition" or "is_test", whose values are not the names of splits.
+  /// Returns "" if there is none.
+  std::string unread_split_column() const;
 
   std::optional<size_t> label, group, guessed_group, site, split;
   bool replaces_labels = false;  ///< the label column holds numbers or lists, which are read as attributes
@@ -62,5 +66,10 @@ bool holds_paths(const Table& table, size_t column);
 
 /// Parses the first non-empty JSON list of names in the column `name`. Returns no names if the column is missing.
 std::vector<std::string> listed_names(const Table& table, const char* name);
+
+/// Throws Error(kData), naming `source`, if the column `label`, or that of the groups or the sites in `options`, has
+/// given none of the `rows` a value. `label` is empty or "none" if the user has named no such column.
+void check_named_columns(std::span<const IndexRow> rows, const std::string& label, const ListOptions& options,
+                         const std::string& source);
 
 }  // namespace agon

@@ -208,6 +208,11 @@ Dataset load_unseen(const std::string& path, ReadOptions options, const Dataset&
     if (!options.images.empty() && options.has_mask_files()) options.masks = "";
     options.images = options.conditions = "";
   }
+  if (is_packed_file(path, options)) {  // Its masks are already converted.
+    if (options.has_mask_files()) options.masks = "";
+    options.mask_classes = options.mask_ignore = {};
+    options.mask_threshold.reset();
+  }
   options.attributes = "none";
   options.keeps_rgb = train.channels() > 1;
   if (!options.keeps_rgb && options.depth == 0) options.channels = 1;

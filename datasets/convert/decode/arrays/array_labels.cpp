@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <cmath>
 #include <map>
+#include <ranges>
 #include <string_view>
 
 #include "datasets/class_names.h"
@@ -123,10 +124,20 @@ std::vector<std::string> number_unlisted_classes(std::map<ArrayLabel, int32_t>& 
   return class_names;
 }
 
+/// Applies respelled_labels() to the string `labels` of each split.
+void unify_spellings(std::vector<std::vector<ArrayLabel>>& labels, Findings& findings) {
+  std::map<std::string, int64_t> counts;
+  for (const ArrayLabel& label : labels | std::views::join) ++counts[label.second];
+  const std::map<std::string, std::string> respelled = respelled_labels(counts, findings);
+  for (ArrayLabel& label : labels | std::views::join)
+    if (const auto usual = respelled.find(label.second); usual != respelled.end()) label.second = usual->second;
+}
+
 }  // namespace
 
 void assign_labels(std::vector<ArraySplit>& splits, const NamedArray* names, const NamedArray* test_names,
-                   std::optional<int64_t> column, const std::string& path, Findings& findings) {
+                   std::optional<int64_t> column, const std::string& path, const ListOptions& options,
+                   Findings& findings) {
   std::vector<std::vector<ArrayLabel>> labels;
   std::map<ArrayLabel, int32_t> classes;
   const bool strings = splits[0].labels->type.is_string();
@@ -139,10 +150,13 @@ void assign_labels(std::vector<ArraySplit>& splits, const NamedArray* names, con
     labels.back() = read_array_labels(*split.labels, split.raw.count, column, path);
     const bool is_test = &split != &splits[0];
     if (is_test && test_names) renumber(labels.back(), *test_names, *names, path);
-    for (const ArrayLabel& label : labels.back()) classes.emplace(label, 0);
   }
+  const bool infers_classes = !names && options.classes.empty() && !options.reads_generated_samples;
+  if (infers_classes && strings) unify_spellings(labels, findings);
+  for (const ArrayLabel& label : labels | std::views::join) classes.emplace(label, 0);
   const std::vector<std::string> class_names =
       names ? number_listed_classes(classes, *names, path) : number_unlisted_classes(classes, strings, findings);
+  if (infers_classes) check_no_missing_mark(class_names, path);
   for (size_t s = 0; s < splits.size(); ++s) {
     for (const ArrayLabel& label : labels[s]) splits[s].raw.labels.push_back(classes[label]);
     if (splits[s].labels) splits[s].raw.class_names = class_names;

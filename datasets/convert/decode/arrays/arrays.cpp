@@ -182,7 +182,7 @@ RawSource read_arrays(const std::vector<NamedArray>& arrays, const std::string& 
   if (labels) {
     const NamedArray* const test_names = find_test_class_names(chosen);
     used.insert(used.end(), {chosen.class_names, test_names});
-    assign_labels(splits, chosen.class_names, test_names, chosen.column, path, findings);
+    assign_labels(splits, chosen.class_names, test_names, chosen.column, path, options, findings);
   }
 
   MaskDecoder decoder(options);

@@ -149,7 +149,8 @@ void decode_mask_values(const ImageFiles& files, const std::string& name, const 
   const auto check = [&](bool as_in_header) {
     if (!as_in_header) fail(ErrorCode::kData, "{} does not match its header, or changed while it was read", name);
   };
-  decode_frames(files.read(name).bytes, name, {.slice_axis = options.slice_axis}, [&](Frame& frame) {
+  const FrameOptions like_header{.slice_axis = options.slice_axis, .exif_orientation = header.exif_orientation};
+  decode_frames(files.read(name).bytes, name, like_header, [&](Frame& frame) {
     ++frames;
     const int64_t size = header.is_high_depth ? std::ssize(frame.values) : std::ssize(frame.pixels);
     check(frames <= header.frames && size == std::ssize(values) * channels);
@@ -170,8 +171,10 @@ struct PairShape {
   ImageHeader mask;
   int64_t volumes = 1;  ///< frames of the image for each frame of the mask
   std::string problem;
-  bool is_displaced = false;  ///< the files put the same voxel at different places in the patient
-  bool is_scaled = false;     ///< the mask is a smaller or larger version
+  bool is_displaced = false;     ///< the files put the same voxel at different places in the patient
+  bool is_turned = false;        ///< the mask has taken the EXIF orientation of its image
+  bool is_turn_unknown = false;  ///< the mask may line up with the stored or with the upright image
+  bool is_scaled = false;        ///< the mask is a smaller or larger version
 };
 
 /// Returns true if two volumes count their slices in opposite directions.
@@ -192,6 +195,21 @@ bool are_displaced(const ImageHeader& image, const ImageHeader& mask) {
          distance(3) > 0.5 * std::max({length(0), length(1), length(2)});
 }
 
+/// Gives the mask of `shape` the EXIF orientation of its `image`, if it has none and lines up with the stored pixels.
+void follow_orientation(const ImageHeader& image, MaskAlignment alignment, PairShape& shape) {
+  ImageHeader& mask = shape.mask;
+  if (image.exif_orientation == 1 || mask.exif_orientation != 1) return;
+  const bool is_transposed = image.exif_orientation >= 5;
+  if (alignment == MaskAlignment::kUnknown && is_transposed && image.height != image.width)
+    alignment =
+        (mask.height > mask.width) == (image.height > image.width) ? MaskAlignment::kUpright : MaskAlignment::kStored;
+  shape.is_turn_unknown = alignment == MaskAlignment::kUnknown;
+  if (alignment != MaskAlignment::kStored) return;
+  mask.exif_orientation = image.exif_orientation;
+  if (is_transposed) std::swap(mask.height, mask.width);
+  shape.is_turned = true;
+}
+
 /// Compares the header of an entry's mask with those of its image files. If their sizes, orientations or slice orders
 /// do not fit, or a file is unreadable, says so in PairShape::problem instead of throwing.
 PairShape inspect_pair(const ImageFiles& files, const ImageFiles::Entry& entry, const ReadOptions& options) try {
@@ -203,6 +221,7 @@ PairShape inspect_pair(const ImageFiles& files, const ImageFiles::Entry& entry, 
   names.push_back(entry.name);
   for (const std::string& name : names) {
     const ImageHeader image = header_of(name);
+    follow_orientation(image, options.mask_alignment, shape);
     // The volumes of a 4D image become its channels, and share one mask.
     if (image.volumes > 1 && entry.contrasts.empty() && mask.frames > 0) shape.volumes = image.frames / mask.frames;
     const bool differs_in_size = image.height != mask.height || image.width != mask.width;
@@ -310,7 +329,9 @@ struct PairChecks {
   std::map<std::string, ImageHeader> mask_headers;  ///< of the masks that fit, by file name
   std::vector<SkippedFile> misfits;                 ///< images that do not fit their masks
   std::vector<std::string> scaled_masks;            ///< masks of another size than their images
-  std::vector<std::string> displaced_masks;         ///< masks of another spacing or origin than their images
+  std::vector<std::string> turned_masks;            ///< masks that have taken the EXIF orientation of their images
+  std::vector<std::string> turned_images;    ///< images with an EXIF orientation whose masks may or may not need it
+  std::vector<std::string> displaced_masks;  ///< masks of another spacing or origin than their images
 };
 
 /// Removes the `entries` of one split that do not fit their masks, and records the results in `checks`. The first pair
@@ -335,6 +356,8 @@ void keep_fitting_pairs(std::vector<ImageFiles::Entry>& entries, ImageFiles& fil
            files.volumes, entry.name, shape.volumes);
     checks.mask_headers[entry.mask] = shape.mask;
     if (shape.is_scaled) checks.scaled_masks.push_back(entry.mask);
+    if (shape.is_turned) checks.turned_masks.push_back(entry.mask);
+    if (shape.is_turn_unknown) checks.turned_images.push_back(entry.name);
     if (shape.is_displaced) checks.displaced_masks.push_back(entry.mask);
     // The channels of such an image are read separately. A common group makes each reading hold out the same images.
     if (entry.group == 0 && (files.volumes > 1 || !entry.contrasts.empty())) {
@@ -346,7 +369,23 @@ void keep_fitting_pairs(std::vector<ImageFiles::Entry>& entries, ImageFiles& fil
   entries = std::move(kept);
 }
 
-/// Tells the user about the masks that are scaled or displaced relative to their images.
+/// Throws Error(kData) if masks may lie beside their objects, and --mask-alignment does not settle that.
+void check_mask_alignment(const PairChecks& checks, const ImageFiles& files, MaskAlignment alignment) {
+  if (!checks.turned_images.empty())
+    fail(ErrorCode::kData,
+         "{} images in {}, such as {}, have an EXIF orientation that their masks lack; pass --mask-alignment stored if "
+         "the "
+         "masks were drawn on the stored pixels, or --mask-alignment upright if on the images as a viewer shows them",
+         checks.turned_images.size(), files.name, checks.turned_images.front());
+  if (!checks.displaced_masks.empty() && alignment != MaskAlignment::kStored)
+    fail(ErrorCode::kData,
+         "{} masks in {}, such as {}, have another spacing or origin than their images; resample them with "
+         "nibabel.processing.resample_from_to(mask, image, order=0), or pass --mask-alignment stored if they match "
+         "voxel by voxel",
+         checks.displaced_masks.size(), files.name, checks.displaced_masks.front());
+}
+
+/// Tells the user about the masks that are scaled, turned or displaced relative to their images.
 void note_adjusted_masks(const PairChecks& checks, ImageFiles& files) {
   const std::vector<std::string>& scaled = checks.scaled_masks;
   const std::vector<std::string>& displaced = checks.displaced_masks;
@@ -355,12 +394,16 @@ void note_adjusted_masks(const PairChecks& checks, ImageFiles& files) {
         {Finding::kMasks,
          fmt::format("{} of the masks have another size than their images, and were scaled", scaled.size()),
          "such as " + scaled[0]});
+  if (const std::vector<std::string>& turned = checks.turned_masks; !turned.empty())
+    files.findings.push_back(
+        {Finding::kMasks, fmt::format("{} masks were turned by the EXIF orientation of their images", turned.size()),
+         "such as " + turned.front()});
   if (!displaced.empty())
-    files.findings.push_back({Finding::kDoubtfulMasks,
-                              fmt::format("{} masks have another spacing or origin than their images; they are matched "
-                                          "voxel by voxel, so check them with agon data preview",
-                                          displaced.size()),
-                              "such as " + displaced.front()});
+    files.findings.push_back(
+        {Finding::kMasks,
+         fmt::format("{} masks have another spacing or origin than their images, and were matched voxel by voxel",
+                     displaced.size()),
+         "such as " + displaced.front()});
 }
 
 /// Checks each image against its mask, and returns the masks' headers by file name. Images that do not fit are removed
@@ -370,6 +413,7 @@ std::map<std::string, ImageHeader> check_pairs(ImageFiles& files, const ReadOpti
   keep_fitting_pairs(files.train, files, options, checks);
   keep_fitting_pairs(files.test, files, options, checks);
   report_misfits(checks.misfits, "masks", files, options);
+  check_mask_alignment(checks, files, options.mask_alignment);
   note_adjusted_masks(checks, files);
   return std::move(checks.mask_headers);
 }
