@@ -126,6 +126,8 @@ set(AGON_IMPORT_SOURCES
     datasets/convert/formats/array_files.cpp
     datasets/convert/formats/npy_folder.cpp
     datasets/convert/formats/parquet.cpp
+    datasets/convert/formats/shards.cpp
+    datasets/convert/formats/webdataset.cpp
     datasets/convert/list/label_tables.cpp
     datasets/convert/register_import.cpp)
 

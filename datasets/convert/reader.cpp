@@ -46,7 +46,11 @@ const Reader& reader(const std::string& kind) {
 const Reader& detect_format(const SourceFiles& files, const ListOptions& options) {
   const std::filesystem::path& path = files.path();
   check_not_lfs_pointer(path);
-  if (!options.images.empty()) return reader(options.images.ends_with(".npy") ? "npy-folder" : "folder");
+  if (!options.images.empty()) {
+    for (const Reader& candidate : readers())
+      if (candidate.takes_patterns && readable([&] { return candidate.recognizes(files); })) return candidate;
+    return reader(options.images.ends_with(".npy") ? "npy-folder" : "folder");
+  }
   // Open the folder once, so that a missing permission is reported as such, and not as an unknown format.
   if (std::filesystem::is_directory(path)) readable([&] { return std::filesystem::directory_iterator(path); });
   std::vector<std::string> kinds;

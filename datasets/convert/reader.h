@@ -20,7 +20,8 @@ struct Reader {
   std::function<bool(const SourceFiles&)> recognizes;
   /// Reads the metadata of the dataset at a path. Throws Error(kData) if it is malformed.
   std::function<RawSource(const SourceFiles&, const ReadOptions&)> read;
-  int rank = 0;  ///< formats are tried in ascending order of rank
+  int rank = 0;                 ///< formats are tried in ascending order of rank
+  bool takes_patterns = false;  ///< --images selects among its images, as among the files of a folder
 };
 
 /// Registers a Reader during static initialization.
@@ -34,7 +35,7 @@ const std::vector<Reader>& readers();
 /// Returns the reader of a format. Throws Error(kUsage), suggesting the closest name, if it is unknown.
 const Reader& reader(const std::string& kind);
 
-/// Returns the first reader that recognizes `files`, or that of image files if options.images has a pattern. Throws
+/// Returns the first reader that recognizes `files`, and that takes patterns if options.images has one. Throws
 /// Error(kData), showing what is there or listing the supported formats, if none does.
 const Reader& detect_format(const SourceFiles& files, const ListOptions& options = {});
 

@@ -13,7 +13,7 @@ struct Rectangle {
 
   /// Calls visit(row, column) for each pixel, in row-major order.
   template <class Visit>
-  AGON_DEVICE_INLINE void each(const Visit& visit) const {
+  __device__ void each(const Visit& visit) const {
 #pragma unroll 1  // Most windows are small, and unrolling would spill registers.
     for (uint32_t row = top; row < bottom; ++row)
 #pragma unroll 2
@@ -37,32 +37,32 @@ struct Windows {
         counts_padding(op.kind == ops::Pool::Kind::kPaddedAverage) {}
 
   /// Returns the part of the window of output pixel (i, j) that lies inside the image.
-  AGON_DEVICE_INLINE Rectangle of(uint32_t i, uint32_t j) const {
+  __device__ Rectangle of(uint32_t i, uint32_t j) const {
     const uint32_t top = i * stride.value(), left = j * stride.value();  // in the padded image
     return {excess(top, pad), std::min(excess(top + kernel, pad), in.height()), excess(left, pad),
             std::min(excess(left + kernel, pad), in.width())};
   }
   /// Returns the output pixels whose windows contain the input pixel (h, w).
-  AGON_DEVICE_INLINE Rectangle containing(uint32_t h, uint32_t w) const {
+  __device__ Rectangle containing(uint32_t h, uint32_t w) const {
     const auto first = [&](uint32_t at) { return stride.quotient(excess(at + pad + stride.value(), kernel)); };
     return {first(h), std::min(stride.quotient(h + pad) + 1, out.height()), first(w),
             std::min(stride.quotient(w + pad) + 1, out.width())};
   }
   /// Returns the divisor of a window's average.
-  AGON_DEVICE_INLINE float size(const Rectangle& window) const {
+  __device__ float size(const Rectangle& window) const {
     return static_cast<float>(counts_padding ? kernel * kernel
                                              : (window.bottom - window.top) * (window.right - window.left));
   }
 
  private:
-  static AGON_DEVICE_INLINE uint32_t excess(uint32_t a, uint32_t b) { return a > b ? a - b : 0; }
+  static __device__ uint32_t excess(uint32_t a, uint32_t b) { return a > b ? a - b : 0; }
 };
 
 template <int kWidth>
 struct AveragePool {
   ops::Pool op;
   Windows windows;
-  AGON_DEVICE_INLINE void operator()(int64_t r, uint32_t pack) const {
+  __device__ void operator()(int64_t r, uint32_t pack) const {
     const Coord p = windows.out.coord(pack * kWidth);
     const Rectangle window = windows.of(p.h, p.w);
     Pack<kWidth> sum{};
@@ -77,7 +77,7 @@ template <int kWidth>
 struct AveragePoolGrad {
   ops::PoolGrad op;
   Windows windows;
-  AGON_DEVICE_INLINE void operator()(int64_t r, uint32_t pack) const {
+  __device__ void operator()(int64_t r, uint32_t pack) const {
     const Coord p = windows.in.coord(pack * kWidth);
     Pack<kWidth> sum{};
     windows.containing(p.h, p.w).each([&](uint32_t i, uint32_t j) {
@@ -92,7 +92,7 @@ struct AveragePoolGrad {
 struct MaxPool {
   ops::Pool op;
   Windows windows;
-  AGON_DEVICE_INLINE void operator()(int64_t r, uint32_t e) const {
+  __device__ void operator()(int64_t r, uint32_t e) const {
     const Coord p = windows.out.coord(e);
     const Rectangle window = windows.of(p.h, p.w);
     float largest = -std::numeric_limits<float>::infinity();
@@ -113,7 +113,7 @@ struct MaxPool {
 struct MaxPoolGrad {
   ops::PoolGrad op;
   Windows windows;
-  AGON_DEVICE_INLINE void operator()(int64_t r, uint32_t e) const {
+  __device__ void operator()(int64_t r, uint32_t e) const {
     const Coord p = windows.in.coord(e);
     const float value = op.x.at(r)[e];
     float sum = 0.f;
@@ -135,7 +135,7 @@ struct Upsample {
   ops::Upsample op;
   ImageIndexer in, out;
   Divisor factor;
-  AGON_DEVICE_INLINE void operator()(int64_t r, uint32_t pack) const {
+  __device__ void operator()(int64_t r, uint32_t pack) const {
     const Coord p = out.coord(pack * kWidth);
     const uint32_t source = in.index({p.b, factor.quotient(p.h), factor.quotient(p.w), p.c});
     Pack<kWidth>::load(op.x.at(r) + source).store(op.y.at(r) + pack * kWidth);
@@ -147,7 +147,7 @@ template <int kWidth>
 struct UpsampleGrad {
   ops::UpsampleGrad op;
   ImageIndexer in, out;
-  AGON_DEVICE_INLINE void operator()(int64_t r, uint32_t pack) const {
+  __device__ void operator()(int64_t r, uint32_t pack) const {
     const Coord p = in.coord(pack * kWidth);
     const auto f = static_cast<uint32_t>(op.factor);
     Pack<kWidth> sum{};

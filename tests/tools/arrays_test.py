@@ -172,7 +172,7 @@ class Reading(Case):
         np.savez("whole.npz", x)
         npy, npz = pathlib.Path("whole.npy").read_bytes(), pathlib.Path("whole.npz").read_bytes()
         huge = npy.replace(b"(4, 8, 8), }" + 9 * b" ", b"(4000000000, 8, 8), }")
-        for name, data in {"cut.npy": npy[:-1], "huge.npy": huge, "cut.npz": npz[:-30], "x.parquet": b"PAR1",
+        for name, data in {"cut.npy": npy[:-1], "huge.npy": huge, "cut.npz": npz[:-30],
                            "flipped.npz": npz[:300] + bytes([npz[300] ^ 1]) + npz[301:]}.items():
             pathlib.Path(name).write_bytes(data)
         for name, data in {"bomb.npz": npy + bytes(1 << 22), "huge.npz": huge}.items():
@@ -180,8 +180,7 @@ class Reading(Case):
                 archive.writestr("x.npy", data)
         for source, part in {"objects.npy": "Python objects", "short.npz": "expected 4 labels", "two.npz": "one array",
                              "nan.npy": "2 NaN and 1 infinite", "cut.npy": "truncated", "huge.npy": "truncated",
-                             "cut.npz": "truncated", "flipped.npz": "CRC", "bomb.npz": "longer than", "huge.npz": "too many",
-                             "x.parquet": "pyarrow.parquet.read_table"}.items():
+                             "cut.npz": "truncated", "flipped.npz": "CRC", "bomb.npz": "longer than", "huge.npz": "too many"}.items():
             self.refused(source, part)
 
     @unittest.skipUnless("h5py" in MODULES and (BUILD / "lib/libagon_hdf5.so").exists(), "no h5py or no HDF5 plugin")

@@ -14,7 +14,6 @@ import shutil
 import struct
 import subprocess
 import sys
-import tarfile
 import tempfile
 import unittest
 
@@ -549,16 +548,12 @@ class Doubts(Case):
             said = self.refuse(source, "git lfs pull")
             self.assertTrue(len(said.splitlines()) < 3 and "skip-bad" not in said, said)
 
-        photos("samples/{:02}.png")
-        for shard in range(2):
-            with tarfile.open(new(f"shards/{shard}.tar"), "w") as archive:
-                for i in range(shard, 24, 2):
-                    new(f"samples/{i:02}.cls").write_text(str(i % 3))
-                    archive.add(f"samples/{i:02}.cls", f"{i:02}.cls"), archive.add(f"samples/{i:02}.png", f"{i:02}.png")
-        advice = self.refuse("shards", "WebDataset").splitlines()[-1]
-        self.refuse("shards/0.tar", advice)
-        subprocess.run(advice, shell=True, cwd="samples", check=True, timeout=100)
-        self.check("samples", range(24), names=lambda i: str(i % 3), masks=False)
+    def test_a_table_of_pixels_gets_advice(self):
+        images = np.random.default_rng(0).integers(0, 256, (24, 8, 8), np.uint8)
+        pandas.DataFrame(images.reshape(24, -1)).add_prefix("pixel").to_csv("digits.csv", index=False)
+        self.refuse("digits.csv", "reshape them to [N, H, W]", "numpy.savez()")
+        np.savez("digits.npz", pandas.read_csv("digits.csv").to_numpy().reshape(-1, 8, 8))
+        np.testing.assert_array_equal(self.read("digits.npz")[0]["images"][:, 0], images)
 
     def test_one_scene_in_two_modalities(self):
         noise = np.random.default_rng(0)

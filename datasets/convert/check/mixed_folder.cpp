@@ -44,8 +44,9 @@ std::pair<int64_t, int64_t> count_sample_files(const SourceFiles& files, const s
 
 /// Returns true if data in the format `other` count as a second dataset in a folder that is read in the format `kind`.
 bool is_rival_format(const std::string& other, const std::string& kind) {
-  // count_sample_files() covers the first three. Parquet is never read, and MNIST is found as IDX.
-  const std::set<std::string> never_rivals = {"folder", "npy-folder", "celeba", "parquet", "mnist"};
+  // count_sample_files() covers the first three. Shards may be tables or archives of the data, and MNIST is found as
+  // IDX.
+  const std::set<std::string> never_rivals = {"folder", "npy-folder", "celeba", "parquet", "webdataset", "mnist"};
   const bool is_same_data = other == kind || (kind == "mnist" && other == "idx");
   return !is_same_data && !never_rivals.contains(other);
 }

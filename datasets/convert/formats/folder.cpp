@@ -51,11 +51,9 @@ bool holds_images(const SourceFiles& source) {
   return false;
 }
 
-/// Lists the files of `input`, and passes them to the reader for .npy files, for paired images, or for plain images.
-RawSource read_folder(const SourceFiles& input, const ReadOptions& options) {
-  ImageFiles files = list_image_files(input, options);
+/// Passes `files` to the reader for paired images, or for plain images.
+RawSource read_listed_files(ImageFiles files, const ReadOptions& options) {
   const ImageFiles::Entry& first = files.train.front();
-  if (first.name.ends_with(".npy")) return reader("npy-folder").read(input, options);
   const std::string class_pattern = files.class_pattern;
   const bool has_partners = !first.mask.empty() || !first.condition.empty() || !first.contrasts.empty();
   RawSource source = has_partners
@@ -63,6 +61,21 @@ RawSource read_folder(const SourceFiles& input, const ReadOptions& options) {
                          : read_image_files(std::move(files), options, options);
   source.class_pattern = class_pattern;
   return source;
+}
+
+/// Checks the rows of `index`, which are images unless they have a `suffix`, and divides them into splits.
+ImageFiles checked_image_files(Index index, const ReadOptions& options, std::string_view suffix) {
+  check_doubts(index);
+  check_flaws(index, options);
+  check_unread_splits(index, options);
+  if (suffix.empty()) check_halves(index, options);
+  return image_files_of(std::move(index), options);
+}
+
+RawSource read_folder(const SourceFiles& input, const ReadOptions& options) {
+  ImageFiles files = list_image_files(input, options);
+  if (files.train.front().name.ends_with(".npy")) return reader("npy-folder").read(input, options);
+  return read_listed_files(std::move(files), options);
 }
 
 const RegisterReader kFolder(
@@ -103,11 +116,11 @@ ImageFiles list_image_files(const SourceFiles& source, const ReadOptions& option
   } else {
     index = make_index(source.tree(), options, suffix);
   }
-  check_doubts(index);
-  check_flaws(index, options);
-  check_unread_splits(index, options);
-  if (suffix.empty()) check_halves(index, options);
-  return image_files_of(std::move(index), options);
+  return checked_image_files(std::move(index), options, suffix);
+}
+
+RawSource read_index(Index index, const ReadOptions& options) {
+  return read_listed_files(checked_image_files(std::move(index), options, {}), options);
 }
 
 bool matches_images(const fs::path& path, const std::string& pattern) {

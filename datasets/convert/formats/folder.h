@@ -23,4 +23,7 @@ Index make_index(FileTree tree, const ReadOptions& options, std::string_view suf
 /// if its layout is uncertain, and a DoubtError if some files lack their mask or other partner.
 ImageFiles list_image_files(const SourceFiles& source, const ReadOptions& options, std::string_view suffix = {});
 
+/// Checks `index` like list_image_files(), and returns its images with their masks and conditions.
+RawSource read_index(Index index, const ReadOptions& options);
+
 }  // namespace agon

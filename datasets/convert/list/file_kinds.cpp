@@ -18,7 +18,8 @@
 namespace agon {
 namespace {
 
-constexpr const char *kArchives = "packed archive", *kRecords = "TFRecord files", *kWebDataset = "WebDataset files";
+constexpr const char *kArchives = "packed archive", *kRecords = "TFRecord files",
+                     *kWebDatasetLabels = "WebDataset files";
 
 /// Returns the name of the annotation format of a file that begins with `text`, or "" if it is unknown.
 std::string annotation_format(const std::string& text) {
@@ -38,16 +39,6 @@ std::string annotation_format(const std::string& text) {
   if (fields.size() >= 5 && is_digits(fields[0]) && std::all_of(fields.begin() + 1, fields.end(), is_normalized))
     return "YOLO annotations";
   return format == std::end(kFormats) ? "" : format->second;
-}
-
-/// Returns true if the tar file at `path` begins with two files of one sample, such as 17.cls and 17.jpg.
-bool is_webdataset_shard(const FileTree& tree, const std::string& path) try {
-  if (!path.ends_with(".tar") || !is_zip_or_tar(tree.prefix + path)) return false;
-  const std::vector<FileTree::File> files = open_file_tree(tree.prefix + path).files;
-  const auto key_of = [](const std::string& name) { return name.substr(0, name.find('.', name.rfind('/') + 1)); };
-  return files.size() > 1 && key_of(files[0].path) == key_of(files[1].path);
-} catch (const Error&) {
-  return false;
 }
 
 }  // namespace
@@ -87,7 +78,7 @@ std::string file_description(const FileTree& tree, const std::string& path) {
   const std::string text = text_start(tree, path);
   if (is_lfs_pointer(std::as_bytes(std::span(text)))) return kLfsPointers;
   if (is_tfrecord_name(path)) return kRecords;
-  if (path.ends_with(".cls") || is_webdataset_shard(tree, path)) return kWebDataset;
+  if (path.ends_with(".cls")) return kWebDatasetLabels;
   if (is_archive_name(path)) return kArchives;
   if (const std::string format = annotation_format(text); !format.empty()) return format;
   if (text.empty()) return "in a format that agon does not read";
@@ -108,11 +99,9 @@ std::string unreadable_file_advice(const std::string& descriptions) {
   if (has_format_name(kRecords))
     lines.push_back(
         "TFRecord files are not read; write their images to a folder for each class with tf.data.TFRecordDataset.");
-  if (has_format_name(kWebDataset))
+  if (has_format_name(kWebDatasetLabels))
     lines.push_back(
-        "WebDataset shards are not read; unpack all of them into one folder, and list the classes of .cls files "
-        "there:\n"
-        "  (echo file_name,label; find . -name '*.cls' -exec grep -H . {} + | sed 's/.cls:/,/') > metadata.csv");
+        "The classes of .cls files are read only from WebDataset shards; pass the folder of the .tar files.");
   if (has_format_name("COCO annotations"))
     lines.push_back("--masks FILE.json draws masks from the shapes of COCO annotations; boxes are not read.");
   return fmt::format("{}", fmt::join(lines, "\n"));

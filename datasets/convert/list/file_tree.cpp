@@ -61,14 +61,15 @@ ByteSource open_source(const std::string& path) {
   return source_of(std::make_shared<OpenFile>(open(path.c_str(), O_RDONLY | O_CLOEXEC | O_NONBLOCK)), path);
 }
 
-/// Returns `source`, or its contents in a temporary file if it is compressed.
-ByteSource uncompressed(const ByteSource& source, const std::string& path) {
+/// Returns the contents of `source` in a temporary file, or nothing if it is not compressed.
+std::optional<ByteSource> uncompressed(const ByteSource& source, const std::string& path) {
   std::optional<TemporaryFile> copy;
   decompress_file(source, path, [&](std::span<const std::byte> block) {
     if (!copy) copy.emplace("the contents of " + path);
     copy->write(block);
   });
-  return copy ? source_of(std::make_shared<OpenFile>(fcntl(copy->descriptor(), F_DUPFD_CLOEXEC, 0)), path) : source;
+  if (!copy) return std::nullopt;
+  return source_of(std::make_shared<OpenFile>(fcntl(copy->descriptor(), F_DUPFD_CLOEXEC, 0)), path);
 }
 
 /// Returns the contents of a file, or at least its first `limit` bytes. Up to 128 KiB are copied with read(), which is
@@ -142,10 +143,14 @@ std::string top_folder(const MembersByPath& members) {
 void list_archive(FileTree& tree) {
   ByteSource source = open_source(tree.name);
   const bool zip = is_zip(source) || (tree.name.ends_with(".zip") && !is_tar(source));
-  if (!zip) source = uncompressed(source, tree.name);
+  const std::optional<ByteSource> copy = zip ? std::nullopt : uncompressed(source, tree.name);
+  if (copy) source = *copy;
   const auto members = std::make_shared<MembersByPath>(
       visible_members(zip ? list_zip(source, tree.name) : list_tar(source, tree.name), tree));
   resolve_links(*members);
+  if (!zip &&
+      !copy)  // Do not keep the file open, because a dataset may have more shards than a process has descriptors.
+    source.read = [name = tree.name](uint64_t offset, std::span<std::byte> to) { open_source(name).read(offset, to); };
   const std::string top = top_folder(*members);
   tree.prefix += top;
   for (const auto& [full, member] : *members) {
@@ -268,12 +273,16 @@ FileTree open_file_tree(const fs::path& path) {
     FolderWalk(tree).add("");
   else
     tree.files.push_back({path.filename()});
+  sort_files(tree);
+  return tree;
+}
+
+void sort_files(FileTree& tree) {
   // The slash sorts before every other character, which orders the paths component by component.
   const auto rank = [](unsigned char c) { return c == '/' ? -1 : c; };
   std::ranges::sort(tree.files, [&](const FileTree::File& a, const FileTree::File& b) {
     return std::ranges::lexicographical_compare(a.path, b.path, {}, rank, rank);
   });
-  return tree;
 }
 
 }  // namespace agon

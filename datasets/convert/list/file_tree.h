@@ -36,6 +36,8 @@ bool is_zip_or_tar(const std::filesystem::path& path);
 /// A compressed tar archive, which has no random access, is decompressed once into an unnamed file in $TMPDIR or
 /// /var/tmp. Throws Error(kData) if an archive is truncated, corrupt, a decompression bomb, or has a path with "..".
 FileTree open_file_tree(const std::filesystem::path& path);
+/// Puts tree.files into their order.
+void sort_files(FileTree& tree);
 /// Returns a tree that reads the files below `folder`, but does not list them.
 FileTree unlisted_folder(const std::filesystem::path& folder);
 

@@ -5,6 +5,7 @@
 #include <set>
 #include <unordered_map>
 
+#include "datasets/class_names.h"
 #include "datasets/convert/list/attribute_column.h"
 #include "datasets/convert/list/file_finder.h"
 #include "datasets/convert/list/links.h"
@@ -253,6 +254,13 @@ size_t file_column(const Table& table) {
   for (size_t column = 0; column < table.columns.size(); ++column)
     if (holds_paths(table, column) && !names_masks(table.columns[column])) return column;
   const std::optional<size_t> key = table.find({"image", "image_id", "id"});
+  constexpr int64_t kMinPixels = 64;
+  if (!key && !table.rows.empty() && std::ranges::count_if(table.rows[0], is_numeric_class) >= kMinPixels)
+    fail(ErrorCode::kData,
+         "expected a column of image files in {}, found {} columns, mostly of numbers. If these are pixels, reshape "
+         "them "
+         "to [N, H, W] and save them with numpy.savez()",
+         table.name, table.columns.size());
   return key ? *key : table.require("file_name");
 }
 

@@ -36,7 +36,7 @@ void clear_missing_marks(Index& index) {
 void settle_labels(Index& index, const ListOptions& options) {
   const bool lists_classes = !index.class_names.empty() && !index.layouts.contains(Layout::kClassFolders);
   if (lists_classes || !options.classes.empty() || options.reads_generated_samples) return;
-  if (index.layouts.contains(Layout::kTable)) clear_missing_marks(index);
+  if (index.layouts.contains(Layout::kTable) || index.layouts.contains(Layout::kShards)) clear_missing_marks(index);
   const std::map<std::string, std::string> respelled = respelled_labels(label_counts(index), index.findings);
   for (IndexRow& row : index.rows)
     if (const auto usual = respelled.find(row.label); usual != respelled.end()) row.label = usual->second;

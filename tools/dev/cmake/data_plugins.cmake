@@ -88,3 +88,18 @@ if(HDF5_INCLUDE_DIR AND HDF5_LIBRARY)
 else()
   agon_skip_plugin(hdf5 "libhdf5 was not found; install libhdf5-dev and run tools/quickstart")
 endif()
+
+# PyPI's pyarrow has Arrow's headers and libraries, but neither a package config nor the libraries' plain names.
+set(AGON_ARROW "" CACHE PATH "Apache Arrow, for Parquet files: the folder of pyarrow, or a prefix with libparquet")
+set(arrow_libraries "")
+foreach(name parquet arrow)
+  file(GLOB found ${AGON_ARROW}/lib${name}.so.???? ${AGON_ARROW}/lib/lib${name}.so)
+  list(APPEND arrow_libraries ${found})
+endforeach()
+if(AGON_ARROW AND arrow_libraries AND EXISTS ${AGON_ARROW}/include/parquet/arrow/reader.h)
+  agon_data_plugin(parquet SOURCES datasets/convert/formats/parquet_plugin.cpp LIBRARIES ${arrow_libraries})
+  # A prefix may have other libraries' headers too, which must not replace those that agon is built with.
+  target_compile_options(agon_parquet PRIVATE -idirafter ${AGON_ARROW}/include)
+else()
+  agon_skip_plugin(parquet "Apache Arrow was not found; run tools/add-parquet in agon's sources, and use its build/bin/agon")
+endif()

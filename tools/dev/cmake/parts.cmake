@@ -22,7 +22,8 @@ agon_part(AUTO "automatic settings" FOLDERS algorithms/auto)
 agon_part(IMPORT "further data formats, tables and masks"
           FOLDERS datasets/convert/register_import datasets/convert/list/label_tables datasets/convert/decode/arrays
                   datasets/convert/decode/masks datasets/convert/formats/array_files datasets/convert/formats/npy_folder
-                  datasets/convert/formats/parquet datasets/convert/codecs/imported
+                  datasets/convert/formats/parquet datasets/convert/formats/parquet_plugin
+                  datasets/convert/formats/shards datasets/convert/formats/webdataset datasets/convert/codecs/imported
                   datasets/convert/codecs/bmp datasets/convert/codecs/gif datasets/convert/codecs/pnm
                   datasets/convert/codecs/stb)
 agon_part(PRETRAINED "pretrained models" FOLDERS engine/pretrained)

@@ -345,6 +345,21 @@ configure_build() {
 # Configures build/ and builds a preset.
 build_preset() { configure_build && run_cmake --build --preset "$1"; }
 
+# Installs Apache Arrow into the cache folder unless it is there, and configures build/ with it. Older versions of Python
+# get an older one.
+add_arrow() {
+  local version=27.0.0
+  local folder=$agon_cache/arrow-$version
+  if [ ! -d "$folder" ]; then
+    echo "setup: installing Apache Arrow into $folder"
+    python3 -m pip --version >/dev/null 2>&1 || install_packages pip
+    rm -rf "$folder.new"
+    python3 -m pip install --quiet --disable-pip-version-check --no-deps --only-binary :all: --target "$folder.new" "pyarrow<=$version" || return
+    mv "$folder.new" "$folder"
+  fi
+  run_cmake --preset default "-DAGON_ARROW=$folder/pyarrow" >/dev/null
+}
+
 # install_references PACKAGE...: adds packages that Debian lacks from PyPI to the virtual environment build/references,
 # in the versions of tests/constraints.txt.
 install_references() {
@@ -374,6 +389,7 @@ prepare_tests() {
   needs pip "$@"
   install_references "${needed[@]}"
   [[ ${needed[*]} != *nanobind* ]] || configure_build >/dev/null
+  [[ ${needed[*]} != *pyarrow* ]] || add_arrow
   needs build "$@"
   [ ${#needed[@]} -eq 0 ] || run_cmake --build --preset default --target "${needed[@]}"
 }
