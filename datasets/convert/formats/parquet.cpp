@@ -3,8 +3,10 @@
 #include <algorithm>
 #include <filesystem>
 #include <memory>
+#include <mutex>
 #include <nlohmann/json.hpp>
 #include <unordered_map>
+#include <utility>
 
 #include "datasets/convert/codecs/decode.h"
 #include "datasets/convert/formats/parquet_plugin.h"
@@ -23,9 +25,27 @@ namespace {
 namespace fs = std::filesystem;
 
 /// Holds the image files of all shards, one after the other.
-struct ImageStore {
-  TemporaryFile file;
-  uint64_t size = 0;  // bytes
+class ImageStore {
+ public:
+  explicit ImageStore(const fs::path& source) : file_("the images of " + source.string()) {}
+
+  /// Returns the offset at which `bytes` are stored. Thread-safe.
+  uint64_t append(std::span<const std::byte> bytes) {
+    const std::scoped_lock lock(mutex_);
+    file_.write(bytes);
+    return std::exchange(size_, size_ + bytes.size());
+  }
+
+  FileBytes read(uint64_t offset, size_t count) const {
+    const auto bytes = std::make_shared_for_overwrite<std::byte[]>(count);
+    file_.read(offset, {bytes.get(), count});
+    return {{bytes.get(), count}, bytes};
+  }
+
+ private:
+  TemporaryFile file_;
+  std::mutex mutex_;
+  uint64_t size_ = 0;
 };
 
 /// Makes a Shard of the rows of a Parquet file. The image of row 17 in the column "photo" is 00000017.photo.jpeg.
@@ -45,10 +65,7 @@ class ParquetShard {
     shard_.read = [store = store_, images = std::make_shared<const Images>(std::move(images_))](const std::string& name,
                                                                                                 size_t limit) {
       const auto [offset, size] = images->at(name);
-      const size_t count = std::min<uint64_t>(size, limit);
-      const auto bytes = std::make_shared_for_overwrite<std::byte[]>(count);
-      store->file.read(offset, {bytes.get(), count});
-      return FileBytes{{bytes.get(), count}, bytes};
+      return store->read(offset, std::min<uint64_t>(size, limit));
     };
     return std::move(shard_);
   }
@@ -85,9 +102,7 @@ class ParquetShard {
     const std::string suffix = "." + ascii_lower(format);
     const std::string name = fmt::format("{:08}.{}{}", rows_, column, has_image_suffix("x" + suffix) ? suffix : ".png");
     count_unpacked(bytes.size());
-    store_->file.write(bytes);
-    images_[name] = {store_->size, bytes.size()};
-    store_->size += bytes.size();
+    images_[name] = {store_->append(bytes), bytes.size()};
     shard_.image_fields.insert(column);
     return name;
   }
@@ -127,7 +142,7 @@ RawSource read_parquet(const SourceFiles& source, const ReadOptions& options) {
   const Paths shards = parquet_shards(source);
   if (shards.empty())
     fail(ErrorCode::kData, "expected a .parquet file, or a folder of such, at {}", source.path().string());
-  const std::shared_ptr<ImageStore> store(new ImageStore{TemporaryFile("the images of " + source.path().string())});
+  const auto store = std::make_shared<ImageStore>(source.path());
   return read_shards(
       source, shards, [&](const std::string& file) { return ParquetShard(file, store).take(); }, options);
 }

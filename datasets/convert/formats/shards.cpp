@@ -16,6 +16,7 @@
 #include "datasets/convert/list/path_pattern.h"
 #include "datasets/convert/list/path_words.h"
 #include "datasets/convert/list/table_columns.h"
+#include "datasets/parallel.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 
@@ -122,9 +123,12 @@ Shards open_shards(const FileTree& folder, const Paths& shards, const std::funct
   const std::set<std::string> is_shard(shards.begin(), shards.end());
   std::erase_if(all.tree.files, [&](const FileTree::File& file) { return is_shard.contains(file.path); });
   const auto readers = std::make_shared<std::map<std::string, decltype(FileTree::read)>>();  // by "SHARD/"
-  for (const std::string& path : shards) {
-    check_not_lfs_pointer(folder.prefix + path);
-    Shard shard = open(folder.prefix + path);
+  std::vector<Shard> opened(shards.size());
+  ParallelPass("opening the shards of " + folder.name, std::ssize(shards)).run(std::ssize(shards), [&](int64_t i) {
+    check_not_lfs_pointer(folder.prefix + shards[i]);
+    opened[i] = open(folder.prefix + shards[i]);
+  });
+  for (auto [path, shard] : std::views::zip(shards, opened)) {
     add_shard(all, path, shard);
     readers->emplace(path + "/", std::move(shard.read));
   }

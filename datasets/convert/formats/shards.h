@@ -30,8 +30,8 @@ struct Shard {
 Paths find_shards(const SourceFiles& source, const std::function<bool(const std::string& path)>& is_shard);
 
 /// Reads the `shards` of the folder `source` as one tree, in which each shard is a folder. If `source` is a file, it is
-/// the only shard. `open` gets the path of a shard's file. Throws Error(kData) if the shards seem to be of several
-/// datasets, or if it is unclear which fields are the images and the labels.
+/// the only shard. `open` gets the path of a shard's file, on several threads. Throws Error(kData) if the shards seem
+/// to be of several datasets, or if it is unclear which fields are the images and the labels.
 RawSource read_shards(const SourceFiles& source, const Paths& shards,
                       const std::function<Shard(const std::string& file)>& open, const ReadOptions& options);
 
