@@ -1,5 +1,7 @@
 #include "algorithms/presets/upgrade_config.h"
 
+#include <algorithm>
+#include <array>
 #include <nlohmann/json.hpp>
 
 #include "algorithms/core/algorithm.h"
@@ -75,7 +77,10 @@ std::string dotted_key_toml(const json& table) {
 
 }  // namespace
 
-bool is_added_key(const std::string& key) { return key == "algorithm.turn_floor"; }
+bool is_added_key(const std::string& key) {
+  constexpr std::array kAddedKeys{"algorithm.turn_floor", "data.mask_alignment"};
+  return std::ranges::contains(kAddedKeys, key);
+}
 
 std::string upgrade_config(const std::string& text, const std::string& origin, ConfigUse use) {
   FileFormat format;

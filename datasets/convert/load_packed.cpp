@@ -8,6 +8,7 @@
 #include "datasets/convert/convert.h"
 #include "datasets/convert/decode/window.h"
 #include "datasets/convert/list/links.h"
+#include "datasets/convert/split/hold_out.h"
 #include "datasets/float_samples.h"
 #include "datasets/held_out.h"
 #include "datasets/io/signature.h"

@@ -11,6 +11,7 @@
 #include "datasets/class_names.h"
 #include "datasets/convert/codecs/decode.h"
 #include "datasets/convert/list/attribute_column.h"
+#include "datasets/convert/list/label_values.h"
 #include "datasets/convert/list/path_words.h"
 #include "datasets/convert/list/table.h"
 #include "datasets/io/csv_cell.h"
@@ -36,7 +37,7 @@ std::map<std::string, std::string> attribute_columns(const Index& index) {
 }
 
 /// Returns the class names as a JSON list if they could not be recovered from the label column alone, and else "". This
-/// happens for a class without images, and for names such as NA or 0.5 that would be read as missing or as numbers.
+/// happens for a class without images, and for names such as NA, -1 or 0.5 that would be read as missing or as numbers.
 std::string classes_to_keep(const Index& index) {
   std::set<std::string> labels;
   const std::vector<Lack> omissions = index.omissions();
@@ -45,7 +46,7 @@ std::string classes_to_keep(const Index& index) {
   const std::vector<std::string> sorted = sorted_class_names(labels);
   const std::vector<std::string>& names = index.class_names.empty() ? sorted : index.class_names;
   const auto is_plain = [](const std::string& name) {
-    return cell_value(name) == name && name.find_first_of(".,;|[\r\n") == name.npos;
+    return cell_value(name) == name && !may_mark_missing_label(name) && name.find_first_of(".,;|[\r\n") == name.npos;
   };
   return labels.empty() || (names == sorted && std::ranges::all_of(names, is_plain)) ? "" : json_text(names);
 }

@@ -5,7 +5,6 @@
 #include <set>
 
 #include "datasets/class_names.h"
-#include "datasets/convert/list/path_words.h"
 
 namespace agon {
 namespace {
@@ -19,16 +18,15 @@ std::map<std::string, int64_t> label_counts(const Index& index) {
 
 /// Clears the labels that mark a missing one in a table whose other labels are words.
 void clear_missing_marks(Index& index) {
-  const auto is_mark = [](const std::string& label) { return is_among(label, {"-1", "?"}); };
   std::set<std::string> labels;
   for (const auto& [label, count] : label_counts(index)) labels.insert(label);
   check_no_missing_mark(sorted_class_names(labels), index.tree.name);
-  std::erase_if(labels, is_mark);
+  std::erase_if(labels, may_mark_missing_label);
   // Beside numbers or single characters, such a mark may be one more of them.
   const auto is_word = [](const std::string& label) { return label.size() > 1 && !is_numeric_class(label); };
   if (labels.size() < 2 || !std::ranges::all_of(labels, is_word)) return;
   for (IndexRow& row : index.rows)
-    if (is_mark(row.label)) row.label.clear();
+    if (may_mark_missing_label(row.label)) row.label.clear();
 }
 
 }  // namespace

@@ -168,13 +168,6 @@ ArrayList without_latents(const std::vector<NamedArray>& arrays) {
   return kept;
 }
 
-/// Returns the first array of strings among `all` whose name suggests the `role`, or null.
-const NamedArray* first_array_of_names(const ArrayList& all, ArrayName::Role role) {
-  for (const NamedArray* array : all)
-    if (array->type.is_string() && ArrayName(array->name).role == role) return array;
-  return nullptr;
-}
-
 /// Returns the arrays that options.attributes lists or, if it is empty, the one that is named like attributes.
 ArrayList choose_attribute_arrays(const ArrayList& all, const NamedArray& samples, const std::string& path,
                                   const ListOptions& options) {
@@ -249,6 +242,12 @@ const NamedArray* find_test_class_names(const ChosenArrays& chosen) {
     return name.split == ArrayName::kTest && name.rest == "classnames" && array.type.is_string();
   });
   return found.empty() ? nullptr : found[0];
+}
+
+const NamedArray* first_array_of_names(const ArrayList& all, ArrayName::Role role) {
+  for (const NamedArray* array : all)
+    if (array->type.is_string() && ArrayName(array->name).role == role) return array;
+  return nullptr;
 }
 
 }  // namespace agon

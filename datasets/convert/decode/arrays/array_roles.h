@@ -45,4 +45,7 @@ void settle_labels_and_attributes(ChosenArrays& chosen, const std::string& path,
 /// Returns the array with the test split's own list of classes; null unless both splits have a list.
 const NamedArray* find_test_class_names(const ChosenArrays& chosen);
 
+/// Returns the first array of strings among `all` whose name suggests the `role`, or null.
+const NamedArray* first_array_of_names(const ArrayList& all, ArrayName::Role role);
+
 }  // namespace agon
