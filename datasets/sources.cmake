@@ -12,6 +12,7 @@ set(AGON_DATASET_SOURCES
     datasets/held_out.cpp
     datasets/io/archive.cpp
     datasets/io/csv_cell.cpp
+    datasets/io/encoding.cpp
     datasets/io/named_array.cpp
     datasets/io/npz.cpp
     datasets/io/signature.cpp

@@ -40,6 +40,7 @@ struct ListOptions {
   std::string site_column;           ///< column that names each image's site
   std::vector<std::string> classes;  ///< names of all classes, in the order of their labels; empty: from the data
   std::string root;                  ///< folder or archive at which the paths of a table begin; empty: its own folder
+  std::string encoding;              ///< of tables that state none, as iconv names it; empty: UTF-8
   bool follow_links = false;         ///< symbolic links may lead out of the dataset's folder
   bool skip_bad = false;             ///< leave out files that cannot be read, instead of failing
   bool data_dependent = true;        ///< false for sites: no choice, such as the window, may depend on the data

@@ -176,6 +176,9 @@ ReadOptions read_options(const Keys& keys) {
       keys.flag("data.skip_bad", false, "Whether to leave out files that cannot be decoded, instead of failing.");
   options.root = keys.text("data.root", "",
                            "Folder or archive at which the paths of a table begin; by default, the table's folder.");
+  options.encoding =
+      keys.text("data.encoding", "",
+                "Encoding of the tables that state none, such as cp1252, cp1251, gbk or cp932; by default, UTF-8.");
   options.follow_links =
       keys.flag("data.follow_links", false, "Whether symbolic links may lead out of the dataset's folder.");
   options.keep_burned_in_text = keys.flag(

@@ -1,6 +1,7 @@
 #include "datasets/io/named_array.h"
 
 #include <fmt/ranges.h>
+#include <utf8proc.h>
 
 #include <algorithm>
 #include <bit>
@@ -143,13 +144,13 @@ ArrayElements::ArrayElements(const NamedArray& array, const std::string& path)
 std::string ArrayElements::string(int64_t index) const {
   std::string text;
   if (type_.kind == ElementType::kBytes) text.assign(reinterpret_cast<const char*>(at(index)), type_.bytes);
-  // Encode UTF-32 as UTF-8: a lead byte, and up to three continuation bytes of 6 bits each.
+  // Opening an iconv converter for each label would take longer than reading the array.
   for (int64_t i = 0; type_.kind == ElementType::kUnicode && i < type_.bytes; i += 4) {
-    const uint32_t code =
-        type_.big_endian ? load_element<uint32_t, true>(at(index) + i) : load_element<uint32_t, false>(at(index) + i);
-    const int continuations = (code >= 0x80) + (code >= 0x800) + (code >= 0x10000);
-    text += static_cast<char>(std::array{0u, 0xc0u, 0xe0u, 0xf0u}[continuations] | code >> 6 * continuations);
-    for (int k = continuations - 1; k >= 0; --k) text += static_cast<char>(0x80 | (code >> 6 * k & 0x3f));
+    const int32_t code =
+        type_.big_endian ? load_element<int32_t, true>(at(index) + i) : load_element<int32_t, false>(at(index) + i);
+    std::array<utf8proc_uint8_t, 4> bytes;
+    const int32_t valid_code = utf8proc_codepoint_valid(code) ? code : 0xfffd;
+    text.append(bytes.begin(), bytes.begin() + utf8proc_encode_char(valid_code, bytes.data()));
   }
   text.resize(std::strlen(text.c_str()));  // Removes the padding.
   return utf8_text(text);

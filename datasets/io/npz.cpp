@@ -13,6 +13,7 @@
 #include <nlohmann/json.hpp>
 
 #include "datasets/io/archive.h"
+#include "datasets/io/encoding.h"
 #include "datasets/io/signature.h"
 #include "datasets/sample_buffer.h"
 #include "engine/io/files.h"
@@ -261,15 +262,9 @@ std::u32string numpy_strings(const std::vector<std::string>& strings) {
   std::vector<std::u32string> decoded;
   size_t longest = 1;
   for (const std::string& text : strings) {
-    std::u32string& codes = decoded.emplace_back();
-    for (const unsigned char c : utf8_text(text)) {
-      // Decode UTF-8. A byte with exactly one leading 1 adds six bits to the last code point; any other starts a new
-      // one.
-      if (const int ones = std::countl_one(c); ones == 1)
-        codes.back() = codes.back() << 6 | (c & 0x3f);
-      else
-        codes += static_cast<char32_t>(c & (0x7f >> ones));
-    }
+    const std::string bytes = convert_text(utf8_text(text), "UTF-8", "UTF-32LE").text;
+    std::u32string& codes = decoded.emplace_back(bytes.size() / sizeof(char32_t), 0);
+    std::memcpy(codes.data(), bytes.data(), bytes.size());
     longest = std::max(longest, codes.size());
   }
   std::u32string elements;

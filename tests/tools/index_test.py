@@ -630,13 +630,13 @@ class Doubts(Case):
                 photo(f"{seed}/{stem}.png", i)
                 if with_masks and pick.random() < 0.95:
                     mask(f"{seed}/{stem}_mask.png", i)
-                table += [(stem + ".png", pick.choice([["x", "y", ""], [0.5, 1.5], ["x|y", "y"]][seed % 3]), i // 2)] * pick.choice([0, *[1] * 20, 2])
+                table += [(stem.replace("\udce9", "é") + ".png",
+                           pick.choice([["x", "y", ""], [0.5, 1.5], ["x|y", "y"]][seed % 3]), i // 2)] * pick.choice([0, *[1] * 20, 2])
             stem = "{split}/" * all(splits) + ("**/{class}/*" if levels and "" not in levels[-1] else "**/*")
             flags = ["--images", stem, "--skip-bad", *["--masks", stem + "_mask"] * with_masks]
             if pick.random() < 0.4:
                 flags += ["--labels", "t.csv:label"]
-                pandas.DataFrame(table, columns=["file", "label", pick.choice(["patient_id", "other"])], dtype=object).to_csv(
-                    f"{seed}/t.csv", errors="surrogateescape")
+                pandas.DataFrame(table, columns=["file", "label", pick.choice(["patient_id", "other"])], dtype=object).to_csv(f"{seed}/t.csv")
             with self.subTest(seed=seed):
                 self.agon(f"data index {seed} {shlex.join(flags)} --out {seed}.csv")
                 results, said = [], []
@@ -726,7 +726,7 @@ class Tables(Case):
     def test_what_pandas_and_excel_write(self):
         table, names = self.table, lambda i: self.table.label[i]
         for changed, options in [(table, {}), (table, dict(index=False, encoding="utf-8-sig", lineterminator="\r\n")),
-                                 (table, dict(sep="\t", encoding="utf-16")), (table, dict(sep=";", encoding="cp1252")),
+                                 (table, dict(sep="\t", encoding="utf-16")), (table, {"sep": ";"}),
                                  (table[::-1], dict(quoting=csv.QUOTE_ALL)), (table.rename(columns=str.upper), {}),
                                  (table.replace("/", r"\\", regex=True), {}), (table.assign(file_name=os.getcwd() + "/d/" + table.file_name), {})]:
             with self.subTest(options=options, first=changed.iloc[0, 0]):
@@ -768,7 +768,7 @@ class Tables(Case):
         self.agon("data index odd --out index.csv")
         self.assertEqual(self.read("index.csv")[0]["numbers"], [0, 1, 2])
         new("odd/t.csv").write_text("file_name\n0é.png\n", "cp1252")
-        self.assertEqual(self.read("odd/t.csv")[0]["numbers"], [0])
+        self.assertEqual(self.read("odd/t.csv --encoding cp1252")[0]["numbers"], [0])
 
     def test_a_table_may_be_anywhere(self):
         os.mkdir("elsewhere"), os.mkdir("linked"), shutil.make_archive("d", "zip", ".", "d")
@@ -853,6 +853,31 @@ class RightOrStopped(Case):
         """Returns the class of each training image, in the order of their numbers."""
         train = self.read(source, *says)[0]
         return [name for _, name in sorted(zip(train["numbers"], train["names"], strict=True))]
+
+    def test_regional_encodings(self) -> None:
+        for encoding, names in (("gbk", ["正常", "肺炎"]), ("cp1251", ["норма", "опухоль"]), ("cp932", ["正常", "ポリープ"]),
+                                ("cp1252", ["café", "thé"])):
+            self.put_table("file_name,label", ["plain", *names], encoding)
+            for source in "d --labels t.csv:label", "d/t.csv":
+                with self.subTest(encoding=encoding, source=source):
+                    self.refuse(source, "line 3 of", "--encoding")
+                    self.assertEqual(self.names(f"{source} --encoding {encoding}"), ["plain", *names])
+        self.agon("data info d/t.csv --encoding klingon", 2, "klingon")
+        self.put_table("file_name,label", ["café", "thé"], "utf-8-sig")
+        self.assertEqual(self.names("d/t.csv --encoding gbk"), ["café", "thé"])
+
+    def test_titles_above_the_header(self) -> None:
+        for title in "Skin study,,\n,,\n", "Skin study\r\n\r\n", '"Skin, hair",,\n\n', "# Exported: May 2, 2024\n# Rows: 4\n", ",,\n,Skin,\n":
+            with self.subTest(title):
+                self.put_table(title + "file_name,age,dx", ["1,a", "2,b", "3,b", "4,a"])
+                for source in "d --labels t.csv:dx", "d/t.csv --labels dx":
+                    self.assertEqual(self.names(source), list("abba"))
+                os.remove("d/1.png")
+                self.refuse("d/t.csv", "row 5 of")
+
+    def test_a_workbook_is_refused_with_advice(self) -> None:
+        photo("d/0.png")
+        self.refuse(f"d --labels {shutil.move(shutil.make_archive('t', 'zip', 'd'), 't.xlsx')}:dx", "CSV UTF-8")
 
     def test_a_named_column_needs_values(self) -> None:
         self.put_table("file_name,patient_id,dx,visit,label", [f"P{i // 2},,,{i % 2}" for i in range(8)])

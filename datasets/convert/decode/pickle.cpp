@@ -7,6 +7,7 @@
 #include <map>
 #include <nlohmann/json.hpp>
 
+#include "datasets/io/encoding.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 
@@ -188,18 +189,10 @@ class Unpickler {
   FileBytes bytes_of(PickleObject* object) const {
     if (!is_call(object, "encode"))
       return {std::as_bytes(std::span(as(object, PickleObject::kString).text)), file_.storage};
-    const auto bytes = std::make_shared<std::vector<std::byte>>();
-    for (const unsigned char c : as(item(*object, 0), PickleObject::kString).text) {
-      // The text is stored as UTF-8, in which a Latin-1 character from 0x80 on takes 0xc2 or 0xc3 and a continuation
-      // byte.
-      const bool continues = c >> 6 == 2;
-      expect(continues ? !bytes->empty() : c < 0xc4, "Latin-1 text");
-      if (continues)
-        bytes->back() = bytes->back() << 6 | std::byte(c & 0x3f);
-      else
-        bytes->push_back(std::byte{c});
-    }
-    return {*bytes, bytes};
+    const auto bytes = std::make_shared<ConvertedText>(
+        convert_text(as(item(*object, 0), PickleObject::kString).text, "UTF-8", "LATIN1"));
+    expect(bytes->is_complete, "Latin-1 text");
+    return {std::as_bytes(std::span(bytes->text)), bytes};
   }
   /// Returns a name, which may be a str or a bytes object.
   std::string_view text_of(PickleObject* object) const {

@@ -108,7 +108,7 @@ ImageFiles list_image_files(const SourceFiles& source, const ReadOptions& option
     if (!(options.images + options.conditions).empty() || options.has_mask_files())
       fail(ErrorCode::kUsage, "{} is a table, so path patterns do not apply; pass them to agon data index",
            path.string());
-    Table table = parse_table(read_text(path), path);
+    Table table = parse_table(read_text(path), path, options.encoding);
     FileTree tree = open_root(table, options);
     index = parse_index(std::move(table), std::move(tree), options);
     check_named_columns(index.rows, columns_after_file(options.labels), options, path);

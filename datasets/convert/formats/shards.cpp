@@ -84,7 +84,7 @@ void name_classes(Table& table, const std::string& field, const Paths& names) {
 
 /// Appends the samples and the images of `shard`, which is the file `path` of all.tree.
 void add_shard(Shards& all, const std::string& path, Shard& shard) {
-  Table table = parse_table(std::exchange(shard.samples, {}), all.tree.prefix + path + ".jsonl");
+  Table table = parse_table(std::exchange(shard.samples, {}), all.tree.prefix + path + ".jsonl", "UTF-8");
   table.name = all.tree.prefix + path;
   for (auto& [field, names] : shard.class_names) {
     for (std::string& name : names) name = normalized_name(trimmed(name));

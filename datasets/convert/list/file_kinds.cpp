@@ -12,6 +12,7 @@
 #include "datasets/convert/list/path_words.h"
 #include "datasets/convert/list/table.h"
 #include "datasets/image/encode.h"
+#include "datasets/io/encoding.h"
 #include "datasets/io/signature.h"
 #include "engine/text.h"
 
@@ -49,7 +50,7 @@ std::string text_start(const FileTree& tree, const std::string& path) try {
   constexpr size_t kBytes = 1 << 20;
   const FileBytes file = tree.read(path, kBytes);
   std::string text(reinterpret_cast<const char*>(file.bytes.data()), std::min(file.bytes.size(), kBytes));
-  if (text.starts_with("\xff\xfe") || text.starts_with("\xfe\xff")) std::erase(text, '\0');  // UTF-16
+  if (text.starts_with("\xff\xfe") || text.starts_with("\xfe\xff")) text = convert_text(text, "UTF-16", "UTF-8").text;
   return text.find('\0') == text.npos ? text : "";
 } catch (const Error&) {
   return {};

@@ -237,10 +237,10 @@ class GroupSplitChecker {
 
 bool is_index_file(const fs::path& path) { return is_table_name(path.string()) && !fs::is_directory(path); }
 
-Table read_table(const FileTree& tree, const std::string& path, bool keeps_ragged) {
+Table read_table(const FileTree& tree, const std::string& path, const std::string& encoding, bool keeps_ragged) {
   const FileBytes file = tree.read(path, SIZE_MAX);
   return parse_table({reinterpret_cast<const char*>(file.bytes.data()), file.bytes.size()}, tree.prefix + path,
-                     keeps_ragged);
+                     encoding, keeps_ragged);
 }
 
 size_t file_column(const Table& table) {

@@ -16,7 +16,8 @@ namespace agon {
 bool is_index_file(const std::filesystem::path& path);
 
 /// Parses the table at `path` in `tree`, like parse_table().
-Table read_table(const FileTree& tree, const std::string& path, bool keeps_ragged = false);
+Table read_table(const FileTree& tree, const std::string& path, const std::string& encoding = "",
+                 bool keeps_ragged = false);
 
 /// Returns the column of an index that names the images. Throws Error(kData) if there is none.
 size_t file_column(const Table& table);

@@ -107,7 +107,7 @@ std::string index_text(const Index& index, const std::string& folder, const std:
   const auto path = [&](const std::string& file) {
     if (file.empty()) return file;
     const char* const guard = (folder + file).starts_with(' ') ? "./" : "";  // Reading trims leading spaces.
-    return guard + folder + file;
+    return as_utf8(guard + folder + file);
   };
   add_column("file_name", [&](const IndexRow& row) { return path(row.file); });
   size_t contrasts = 0;

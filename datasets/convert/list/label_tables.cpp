@@ -306,8 +306,9 @@ void copy_cells(std::map<int32_t, IndexRow> rows, Index& index) {
 /// fit.
 void merge_label_table(const TableRequest& request, bool is_one_of_several, const ListOptions& options,
                        const Paths& images, Index& index, std::map<int32_t, IndexRow>& rows) {
-  Table table = request.is_in_tree ? read_table(index.tree, request.path, /*keeps_ragged=*/true)
-                                   : parse_table(read_text(request.path), request.path, /*keeps_ragged=*/true);
+  Table table = request.is_in_tree
+                    ? read_table(index.tree, request.path, options.encoding, /*keeps_ragged=*/true)
+                    : parse_table(read_text(request.path), request.path, options.encoding, /*keeps_ragged=*/true);
   if (request.is_in_tree) std::erase(index.other_files, request.path);
   if (table.rows.empty() && request.path.ends_with(".json")) return;  // It says that there are no labels.
   const ListOptions table_options =

@@ -243,7 +243,7 @@ bool read_own_tables(Index& index, const ListOptions& options) {
     const bool is_own_table =
         has_index ? path == "index.csv" : is_among(base_name(path), {"metadata.csv", "metadata.jsonl"});
     if (!is_own_table) continue;
-    Table table = read_table(index.tree, path);
+    Table table = read_table(index.tree, path, options.encoding);
     if (!table.find({"file_name"})) continue;
     append_rows_of_table(std::move(table), path, options, index, rows);
     tables_read.insert(path);

@@ -1,7 +1,5 @@
 #include "datasets/convert/list/table.h"
 
-#include <iconv.h>
-
 #include <algorithm>
 #include <cmath>
 #include <map>
@@ -10,30 +8,33 @@
 #include "datasets/class_names.h"
 #include "datasets/convert/list/path_words.h"
 #include "datasets/io/csv_cell.h"
+#include "datasets/io/encoding.h"
+#include "datasets/name_list.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 
 namespace agon {
 namespace {
 
-/// Converts `text` to UTF-8, with a question mark for each invalid unit of `width` bytes.
-std::string converted_from(const char* encoding, size_t width, std::string text) {
-  const iconv_t converter = iconv_open("UTF-8", encoding);
-  if (converter == iconv_t(-1)) fail(ErrorCode::kData, "this system cannot convert {}; save tables as UTF-8", encoding);
-  std::string utf8(3 * text.size(), '?');
-  char* from = text.data();
-  char* to = utf8.data();
-  size_t left = text.size();
-  size_t room = utf8.size();
-  while (iconv(converter, &from, &left, &to, &room) == size_t(-1) && left >= width) {
-    // Skip the invalid unit, and keep one of the question marks that fill the output.
-    from += width;
-    left -= width;
-    ++to;
-    --room;
-  }
-  iconv_close(converter);
-  return utf8.substr(0, to - utf8.data());
+/// Returns the `bytes` of the table at `path` as UTF-8. They are in the encoding that a byte order mark or the format
+/// states, or else in `encoding`, or else in UTF-8. Throws Error(kData) if they are not.
+std::string decoded_table(std::string_view bytes, const std::string& path, std::string encoding) {
+  constexpr std::string_view kUtf8Mark = "\xef\xbb\xbf";
+  const bool is_json = path.ends_with(".json") || path.ends_with(".jsonl");
+  if (bytes.starts_with("\xff\xfe") || bytes.starts_with("\xfe\xff"))
+    encoding = "UTF-16";
+  else if (bytes.starts_with(kUtf8Mark) || is_json || encoding.empty())
+    encoding = "UTF-8";
+  ConvertedText decoded = convert_text(bytes, encoding, "UTF-8");
+  if (decoded.text.contains('\0') || (encoding == "UTF-8" && bytes.contains('\0')))
+    fail(ErrorCode::kData, "expected a table as text, found binary data in {}; save it as \"CSV UTF-8\"", path);
+  if (!decoded.is_complete)
+    fail(ErrorCode::kData, "expected {} text in line {} of {}, found another encoding; save it as {}", encoding,
+         std::ranges::count(decoded.text, '\n') + 1, path,
+         is_json ? "UTF-8"
+                 : "\"CSV UTF-8\", or name its encoding with --encoding, such as cp1252, cp1251, gbk or cp932");
+  if (decoded.text.starts_with(kUtf8Mark)) decoded.text.erase(0, kUtf8Mark.size());
+  return std::move(decoded.text);
 }
 
 /// Guesses the separator of a CSV text: the most frequent of comma, semicolon and tab in the header, outside of quotes.
@@ -85,7 +86,7 @@ std::vector<std::string> take_csv_record(std::string_view& text, char separator,
     }
   }
   if (quoted) fail(ErrorCode::kData, "the quote in row {} of {} is never closed", row, path);
-  for (std::string& cell : cells) cell = trimmed(unescaped_cell(as_utf8(cell)));
+  for (std::string& cell : cells) cell = trimmed(unescaped_cell(cell));
   return cells;
 }
 
@@ -97,13 +98,46 @@ void use_decimal_point(std::string& cell) {
   if (!std::isfinite(parse_double(cell))) cell[comma] = ',';
 }
 
-/// Parses CSV text whose first non-empty record is the header. A row with the wrong number of cells throws
+/// Returns true if `line` may stand above the header of a table with this many `columns`, as a title or a comment.
+bool is_title(std::string_view line, char separator, size_t columns, const std::string& path) {
+  if (std::ranges::count(line, '"') % 2 != 0) return false;  // A quoted cell goes on in the next line.
+  const std::vector<std::string> cells = take_csv_record(line, separator, 0, path);
+  if (std::ranges::any_of(cells, has_image_suffix)) return false;
+  if (cells[0].starts_with('#') && cells.size() != columns) return true;
+  const bool is_header_of_pandas = cells.size() == 2 && cells[0].empty() && !cells[1].empty();  // as in ",label"
+  return std::ranges::count(cells, "") + 1 >= std::ssize(cells) && !is_header_of_pandas;
+}
+
+/// Removes the titles, comments and empty rows above a header of several columns from `text`, and returns their number.
+int64_t skip_titles(std::string_view& text, const std::string& path) {
+  constexpr size_t kMaxTitles = 20;
+  std::vector<std::string_view> above;
+  for (std::string_view rest = text; !rest.empty() && above.size() <= kMaxTitles;) {
+    const std::string_view line = rest.substr(0, rest.find('\n'));
+    const char separator = csv_separator(line, /*is_list=*/false);
+    const size_t columns = split_outside_quotes(std::string(line), separator).size();
+    const auto is_title_of_line = [&](std::string_view title) { return is_title(title, separator, columns, path); };
+    const bool is_comment = line.starts_with("# ");
+    if (!is_comment && !is_title_of_line(line)) {
+      if (separator == ' ' || columns < 2 || !std::ranges::all_of(above, is_title_of_line)) return 0;
+      text = rest;
+      return std::ssize(above);
+    }
+    above.push_back(line);
+    rest.remove_prefix(std::min(line.size() + 1, rest.size()));
+  }
+  return 0;
+}
+
+/// Parses CSV text with a header, which may follow titles. A row with the wrong number of cells throws
 /// Error(kData). With `keeps_ragged`, it is listed in Table::ragged instead, if it has at least a quarter of the cells.
 Table parse_csv(std::string_view text, const std::string& path, bool keeps_ragged) {
-  const char separator = csv_separator(text, path.ends_with(".txt"));
+  const bool is_list = path.ends_with(".txt");
+  const int64_t titles = is_list || text.starts_with("sep=") ? 0 : skip_titles(text, path);
+  const char separator = csv_separator(text, is_list);
   if (text.starts_with("sep=")) take_csv_record(text, separator, 0, path);  // a hint for Excel
   Table table;
-  for (int64_t row = 1; !text.empty(); ++row) {
+  for (int64_t row = 1 + titles; !text.empty(); ++row) {
     std::vector<std::string> cells = take_csv_record(text, separator, row, path);
     if (separator == ' ') std::erase(cells, "");
     if (std::ranges::all_of(cells, &std::string::empty)) continue;
@@ -232,7 +266,9 @@ std::string Table::place(size_t row) const { return fmt::format("row {} of {}", 
 
 std::string as_utf8(const std::string& text) {
   const bool is_plain = std::ranges::all_of(text, [](unsigned char c) { return c < 0x80; });
-  return is_plain || is_utf8(text) ? text : converted_from("WINDOWS-1252", 1, text);
+  if (is_plain || is_utf8(text)) return text;
+  const ConvertedText windows = convert_text(text, "WINDOWS-1252", "UTF-8");
+  return windows.is_complete ? windows.text : convert_text(text, "LATIN1", "UTF-8").text;  // It has all 256 bytes.
 }
 
 bool is_table_name(std::string_view path) {
@@ -247,15 +283,8 @@ bool is_split_list(const std::string& path) {
   return !split.empty() && (rest == "txt" || rest == "list.txt");
 }
 
-Table parse_table(std::string_view text, const std::string& path, bool keeps_ragged) {
-  std::string converted;
-  if (text.starts_with("\xff\xfe") || text.starts_with("\xfe\xff")) {  // byte order marks of UTF-16
-    converted = converted_from("UTF-16", 2, std::string(text));
-    text = converted;
-  }
-  if (text.starts_with("\xef\xbb\xbf")) text.remove_prefix(3);  // byte order mark of UTF-8
-  if (text.find('\0') != text.npos)
-    fail(ErrorCode::kData, "expected a table as text, found binary data in {}; save it as CSV", path);
+Table parse_table(std::string_view bytes, const std::string& path, const std::string& encoding, bool keeps_ragged) {
+  const std::string text = decoded_table(bytes, path, encoding);
   Table table;
   if (path.ends_with(".jsonl"))
     table = parse_json_lines(text, path);

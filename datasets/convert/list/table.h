@@ -17,7 +17,7 @@ struct Table {
   std::vector<std::string> columns;
   std::vector<std::vector<std::string>> rows;  ///< [rows][columns], trimmed; JSON's null is empty
   std::vector<std::string> class_names;        ///< dataset.json only, optional: the names of the integer labels
-  std::vector<int64_t> numbers;                ///< [rows], as a spreadsheet shows them: the header is row 1
+  std::vector<int64_t> numbers;                ///< [rows], as a spreadsheet shows them: counted from 1
   std::string name;                            ///< the file, for messages
   std::set<int64_t> ragged;                    ///< the `numbers` of the rows that had too few or too many cells
 
@@ -33,7 +33,7 @@ struct Table {
   std::string place(size_t row) const;
 };
 
-/// Returns `text` if it is UTF-8, and else converts it from Windows-1252, which Excel writes.
+/// Returns the name of a file if it is UTF-8, and else converts it from Windows-1252.
 std::string as_utf8(const std::string& text);
 /// Returns true if `path` has the suffix of a CSV, TSV or JSON Lines file, or is a dataset.json.
 bool is_table_name(std::string_view path);
@@ -43,8 +43,10 @@ bool is_split_list(const std::string& path);
 /// Parses a table, by the suffix of `path`:
 ///   .jsonl  one object per line
 ///   .json   a list of objects, or StyleGAN's {"labels": [[file, label], ...] or null}; other JSON has no columns
-///   others  CSV (RFC 4180) with a header, with commas, semicolons, tabs or spaces; see as_utf8(), or UTF-16 with a BOM
+///   others  CSV (RFC 4180) with a header, with commas, semicolons, tabs or spaces, below any titles
+/// `encoding` applies to CSV without a byte order mark; empty means UTF-8.
 /// Throws Error(kData), naming `path` and the line, if it is malformed; with `keeps_ragged`, not for Table::ragged.
-Table parse_table(std::string_view text, const std::string& path, bool keeps_ragged = false);
+Table parse_table(std::string_view bytes, const std::string& path, const std::string& encoding,
+                  bool keeps_ragged = false);
 
 }  // namespace agon

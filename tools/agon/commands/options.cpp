@@ -41,7 +41,8 @@ bool includes_read_key(ReadFlags which, const std::string& key) {
   if (which == ReadFlags::kRights) return grants_file_access(key);
   if (which == ReadFlags::kConditions) return grants_file_access(key) || for_conditions.contains(key);
   if (which == ReadFlags::kLayout)
-    return is_table_key(key) || is_pattern_key(key) || key == "data.skip_bad" || key == "data.follow_links";
+    return is_table_key(key) || is_pattern_key(key) || key == "data.skip_bad" || key == "data.encoding" ||
+           key == "data.follow_links";
   if (which == ReadFlags::kWithoutTables) return !is_table_key(key);
   return true;
 }
@@ -82,6 +83,7 @@ void add_read_options(CLI::App& command, std::vector<std::string>& assignments, 
                                                           {"--mask-ignore", "VALUE,..."},
                                                           {"--mask-threshold", "T"},
                                                           {"--mask-alignment", "auto|stored|upright"},
+                                                          {"--encoding", "NAME"},
                                                           {"--crops", "N"},
                                                           {"--images", "PATTERN"},
                                                           {"--conditions", "PATTERN"},
