@@ -159,6 +159,21 @@ void add_samples(SafetensorsWriter& writer, bool is_float, const std::vector<int
   writer.metadata("mask_values", json_text(annotations.mask_values));
 }
 
+/// Throws Error(kRun) if the disk that holds `path` has no room for the samples of `data`.
+void check_room(const std::string& path, const RawSplit& data) {
+  const int64_t mask_bytes = data.annotations.masks ? data.height * data.width : 0;
+  const int64_t needed =
+      data.count * (data.image_bytes() + mask_bytes + (data.conditions ? data.conditions->image_bytes() : 0));
+  std::error_code error;
+  const std::filesystem::space_info disk = std::filesystem::space(std::filesystem::absolute(path).parent_path(), error);
+  const bool is_known = !error && disk.capacity > 0;
+  if (is_known && std::cmp_greater(needed, disk.available))
+    fail(ErrorCode::kRun,
+         "cannot write {}: {} images of {} x {} x {} need {:.1f} MB, but its disk has only {:.1f} MB free; lower "
+         "--size, or choose another disk",
+         path, data.count, data.channels, data.height, data.width, needed / 1e6, disk.available / 1e6);
+}
+
 /// Adds the labels and the metadata.
 void add_description(SafetensorsWriter& writer, const std::string& source, const std::vector<std::string>& class_names,
                      const Findings& findings, const PixelInfo& pixels, const std::string& split,
@@ -257,6 +272,7 @@ void write_packed(AtomicFile& file, const Dataset& data, const std::string& spli
 }
 
 void write_packed(AtomicFile& file, const RawSplit& data, const std::string& split) {
+  check_room(file.path(), data);
   SafetensorsWriter writer(FileKind::kDataset);
   add_description(writer, data.name, data.class_names, data.findings, data.pixel_info, split, data.labels);
   if (data.is_float()) writer.metadata("units", units_of(data.windows, data.sample_shape).to_json());

@@ -25,7 +25,8 @@ void write_packed(const std::string& path, const Dataset& data, const std::strin
 /// Writes a dataset into an open file, which the caller commits.
 void write_packed(AtomicFile& file, const Dataset& data, const std::string& split,
                   const std::vector<int32_t>* subset = nullptr, const std::string& provenance = "");
-/// Decodes and writes a split block by block, so it need not fit into memory.
+/// Decodes and writes a split block by block, so it need not fit into memory. Throws Error(kRun), before it writes,
+/// if it does not fit on the disk.
 void write_packed(AtomicFile& file, const RawSplit& data, const std::string& split);
 
 /// Returns the path of a packed file's test split: mnist.safetensors -> mnist-test.safetensors.

@@ -78,7 +78,7 @@ std::string dotted_key_toml(const json& table) {
 }  // namespace
 
 bool is_added_key(const std::string& key) {
-  constexpr std::array kAddedKeys{"algorithm.turn_floor", "data.encoding", "data.mask_alignment"};
+  constexpr std::array kAddedKeys{"algorithm.turn_floor", "data.encoding", "data.mask_alignment", "data.missing_masks"};
   return std::ranges::contains(kAddedKeys, key);
 }
 

@@ -42,6 +42,7 @@ struct ListOptions {
   std::string root;                  ///< folder or archive at which the paths of a table begin; empty: its own folder
   std::string encoding;              ///< of tables that state none, as iconv names it; empty: UTF-8
   bool follow_links = false;         ///< symbolic links may lead out of the dataset's folder
+  bool fills_missing_masks = false;  ///< an image without a mask file is all background
   bool skip_bad = false;             ///< leave out files that cannot be read, instead of failing
   bool data_dependent = true;        ///< false for sites: no choice, such as the window, may depend on the data
   /// The source is a generator's output, not training data. Generated images are then read even if real ones lie beside

@@ -120,6 +120,11 @@ void read_annotation_options(const Keys& keys, ReadOptions& options) {
       "upright image; auto stops unless the sizes tell.");
   if (alignment != "auto")
     options.mask_alignment = alignment == "stored" ? MaskAlignment::kStored : MaskAlignment::kUpright;
+  options.fills_missing_masks =
+      keys.choice(
+          "data.missing_masks", "incomplete", {"incomplete", "empty"},
+          "What it means if an image has no mask while others do: that it is incomplete, or that its mask is empty.") ==
+      "empty";
   options.attributes = keys.text("data.attributes", "",
                                  "Source of attributes, which are numbers or several labels for each image: "
                                  "[FILE:]COLUMN,... of a table, names of arrays, or none; by default, an array "
@@ -184,10 +189,11 @@ ReadOptions read_options(const Keys& keys) {
   options.keep_burned_in_text = keys.flag(
       "data.keep_burned_in_text", false,
       "Whether to read DICOM images that declare identifying text in their pixels, instead of leaving them out.");
-  options.images = keys.text(
-      "data.images", "",
-      "Path pattern of the images inside a folder or archive, such as `{split}/{class}/*`, with the "
-      "placeholders class, split, site, group, id and channel; by default, a convention must explain all files.");
+  options.images =
+      keys.text("data.images", "",
+                "Path pattern of the images inside a folder or archive, such as `{split}/{class}/*`, with the "
+                "placeholders class, subclass, split, site, group, id and channel; by default, a convention must "
+                "explain all files.");
   options.conditions =
       keys.text("data.conditions", "",
                 "Source of the image that is paired with each image, such as a sketch or a smaller copy: a "

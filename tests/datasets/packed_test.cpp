@@ -156,5 +156,14 @@ TEST(Packed, BadFilesAreRefused) {
   });
 }
 
+TEST(Packed, ASplitThatNoDiskHoldsIsRefusedBeforeItIsDecoded) {
+  const ScratchFolder folder;
+  const RawSplit huge{.count = INT32_MAX, .channels = 3, .height = 4096, .width = 4096, .image = [](int64_t, uint8_t*) {
+                        fail(ErrorCode::kData, "an image was decoded");
+                      }};
+  AtomicFile file(folder / "huge.safetensors");
+  expect_refused({{"108 PB", [&] { write_packed(file, huge, "train"); }, "MB free", ErrorCode::kRun}});
+}
+
 }  // namespace packed_test
 }  // namespace agon

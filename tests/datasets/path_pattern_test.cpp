@@ -14,13 +14,14 @@ namespace {
 /// Returns the class, split, site, group, id and channel that `pattern` reads from `path`, or "no".
 std::string values_in(const std::string& pattern, const std::string& path) {
   const std::optional<PathPattern::Match> match = PathPattern(pattern).match(path);
-  return match ? fmt::format("{}", fmt::join(match->values, ",")) : "no";
+  return match ? fmt::format("{}", fmt::join(std::span(match->values).first(PathPattern::kSubclass), ",")) : "no";
 }
 
 TEST(PathPattern, ReadsValuesFromPaths) {
   for (const auto& [pattern, path, expected] :
        std::vector<std::array<std::string, 3>>{{"{site}/{class}/*", "art/dog/1.jpg", "dog,,art,,,"},
                                                {"{site}/{class}/*", "art/1.jpg", "no"},
+                                               {"{class}/{subclass}/*", "greek/alpha/1.jpg", "greek/alpha,,,,,"},
                                                {"./{label}/", "dog/a/b/1.jpg", "dog,,,,,"},
                                                {"**/{class}/*", "a/b/dog/1.jpg", "dog,,,,,"},
                                                {"**.png", "a/b/1.png", ",,,,,"},

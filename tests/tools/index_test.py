@@ -915,6 +915,25 @@ class RightOrStopped(Case):
         for flag in "--labels label", "--group-column who", "--images '*'", "--conditions '*'", "--mask-threshold 1":
             self.agon(f"data info out/d.safetensors {flag}", 2, f"so {flag.split()[0]} cannot apply")
 
+    def test_images_without_a_mask(self) -> None:
+        pairs("d/photos/crack/{}.png", "d/truth/crack/{}.png", range(4, 8))
+        for i in range(4):
+            photo(f"d/photos/a-good/{i}.png", i)
+        source = "d --images 'photos/{class}/{id}' --masks 'truth/{class}/{id}'"
+        self.refuse(source, "--missing-masks empty")
+        self.agon(f"data index {source} --out index.csv")
+        for one in source, "index.csv":
+            train = self.read(one + " --missing-masks empty", "4 images have no mask file")[0]
+            self.assertEqual(train["numbers"], list(range(8)))
+            self.assertEqual((train["masks"] > 0).sum((1, 2)).tolist(), [0, 0, 0, 0, 80, 96, 112, 128])
+
+    def test_a_class_of_two_folders(self) -> None:
+        names = ["north/a", "north/b", "south/a", "south/b"]
+        for i in range(8):
+            photo(f"d/{names[i % 4]}/{i}.png", i)
+        self.refuse("d --images '{class}/{class}/*'", "{class}/{subclass}")
+        self.check("d --images '{class}/{subclass}/*'", range(8), names=lambda i: names[i % 4], masks=False)
+
     def test_masks_of_turned_photos(self) -> None:
         for width, turn in (24, 3), (16, 6), (24, 6), (24, 7):
             stored = Image.new("L", (width, 16))

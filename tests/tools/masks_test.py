@@ -126,6 +126,14 @@ class ReadingTest(Case):
             self.read(source)
             self.assertEqual("warning" in self.stderr, source == "d1/Truth")  # whose images are nearly black
 
+    def test_values_that_are_almost_whole(self) -> None:
+        images, masks = disks(6)
+        classes = masks * np.uint8([1, 2, 7, 1, 2, 7])[:, None, None]
+        np.savez("near.npz", images=images, masks=classes * np.float32(0.99998))
+        np.testing.assert_array_equal(self.read("near.npz")["masks"], classes)
+        np.savez("far.npz", images=images, masks=classes * np.float32(0.9))
+        self.agon("data info far.npz", 3, "expected integer classes")
+
     def test_geometry_of_volumes(self):
         images, masks = (part.transpose(1, 2, 0) for part in disks(4))
         put("d/images/0.nii", images)

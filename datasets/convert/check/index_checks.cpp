@@ -34,7 +34,10 @@ void check_flaws(const Index& index, const ReadOptions& options) {
   if (complete == 0)
     fail(ErrorCode::kData, "{}\nWrite {{id}} for exactly the part of the path that the files of a pair have in common.",
          problem);
-  throw DoubtError(problem, "Correct the files or the patterns, or pass --skip-bad to leave such files out.",
+  const char* const hint = std::ranges::any_of(index.flaws, is_missing_mask_flaw)
+                               ? "\nIf an image without a mask shows only background, pass --missing-masks empty."
+                               : "";
+  throw DoubtError(problem + hint, "Correct the files or the patterns, or pass --skip-bad to leave such files out.",
                    "leave such files out, if the patterns are right", {"--skip-bad"});
 }
 

@@ -66,6 +66,7 @@ RawSource read_listed_files(ImageFiles files, const ReadOptions& options) {
 /// Checks the rows of `index`, which are images unless they have a `suffix`, and divides them into splits.
 ImageFiles checked_image_files(Index index, const ReadOptions& options, std::string_view suffix) {
   check_doubts(index);
+  if (options.fills_missing_masks) fill_missing_masks(index);
   check_flaws(index, options);
   check_unread_splits(index, options);
   if (suffix.empty()) check_halves(index, options);

@@ -68,6 +68,7 @@ ImageFiles::Entry entry_of_row(IndexRow row, const std::string& prefix, const Im
   ImageFiles::Entry entry{};
   entry.name = prefix + row.file;
   if (!row.mask.empty()) entry.mask = prefix + row.mask;
+  entry.has_empty_mask = row.has_empty_mask;
   if (!row.condition.empty()) entry.condition = prefix + row.condition;
   for (const std::string& path : row.contrasts) entry.contrasts.push_back(prefix + path);
   if (row.attributes)

@@ -28,6 +28,7 @@ struct ImageFiles {
     int32_t site = -1;                        ///< index into `site_names`; -1: none
     std::vector<float> attributes = {};       ///< one for each of `attribute_names`, or none
     std::string mask = {};                    ///< path of its mask; empty: none
+    bool has_empty_mask = false;              ///< see IndexRow::has_empty_mask
     std::string condition = {};               ///< path of its condition; empty: none
     std::vector<std::string> contrasts = {};  ///< paths of the files that hold its further channels
   };

@@ -98,4 +98,22 @@ std::string site_name(const std::string& text) {
   return name;
 }
 
+void fill_missing_masks(Index& index) {
+  std::set<std::string> annotated_splits;
+  for (const IndexRow& row : index.rows)
+    if (!row.mask.empty()) annotated_splits.insert(row.split);
+  if (annotated_splits.empty()) return;
+  int64_t filled = 0;
+  for (IndexRow& row : index.rows) {
+    if (!row.mask.empty() || (is_held_out(row.split) && !annotated_splits.contains(row.split))) continue;
+    row.mask = row.file;
+    row.has_empty_mask = true;
+    ++filled;
+  }
+  std::erase_if(index.flaws, is_missing_mask_flaw);
+  if (filled > 0)
+    index.findings.push_back(
+        {Finding::kMasks, fmt::format("{} images have no mask file, and got empty masks", filled)});
+}
+
 }  // namespace agon

@@ -35,6 +35,7 @@ struct IndexRow {
   std::optional<std::map<std::string, float>> attributes;  ///< by name; those that are missing are 0
   std::map<std::string, std::string> attribute_cells;      ///< the original text of the attributes, by column name
   std::string doubt;                                       ///< why a person should check this row
+  bool has_empty_mask = false;                             ///< `mask` names the image itself, and gives only the size
 
   bool operator==(const IndexRow&) const = default;
   /// Returns the paths of its image and of all that belongs to it.
@@ -89,5 +90,13 @@ uint64_t group_key(const IndexRow& row);
 
 /// Returns the same text for all spellings of a split, such as "val" and "validation": its first two letters.
 std::string split_initials(const std::string& split);
+
+/// Returns true if one of Index::flaws says that an image lacks its mask.
+inline bool is_missing_mask_flaw(const std::string& flaw) {
+  return flaw.ends_with(" has no mask") || flaw.ends_with(" is in no COCO file");
+}
+/// Gives an empty mask to each row without one, and removes these flaws. Does nothing if no row has a mask. A held-out
+/// split without any mask, as in competitions, gets none.
+void fill_missing_masks(Index& index);
 
 }  // namespace agon

@@ -136,8 +136,12 @@ std::string with_folder_expanded(const std::string& pattern, const FileTree& tre
 
 /// Throws Error(kData), showing what `tree` holds, because the `pattern` of `flag` matches no file.
 [[noreturn]] void fail_for_unmatched_pattern(const char* flag, const std::string& pattern, const FileTree& tree) {
-  fail(ErrorCode::kData, "{} {} matches no {} in {}. {}", flag, shell_quote(pattern),
-       pattern.ends_with(".json") ? "COCO file with shapes" : "image", tree.name, inventory_text(tree));
+  const char* const hint = pattern.find("{class}") == pattern.rfind("{class}")
+                               ? ""
+                               : " A placeholder that occurs twice must match the same text; for a class of two "
+                                 "folders, write {class}/{subclass}.";
+  fail(ErrorCode::kData, "{} {} matches no {} in {}.{} {}", flag, shell_quote(pattern),
+       pattern.ends_with(".json") ? "COCO file with shapes" : "image", tree.name, hint, inventory_text(tree));
 }
 
 /// Throws Error(kData) if `flag` has a pattern, `text`, that matches none of the `files` of `tree`.

@@ -9,7 +9,7 @@
 namespace agon {
 namespace {
 
-const std::vector<std::string> kPlaceholderNames = {"class", "split", "site", "group", "id", "channel"};
+const std::vector<std::string> kPlaceholderNames = {"class", "split", "site", "group", "id", "channel", "subclass"};
 
 /// Returns the position of the first `wanted` in `text` that no backslash escapes, or npos.
 size_t find_unescaped(std::string_view text, char wanted) {
@@ -46,6 +46,13 @@ std::string listed_split(const std::vector<std::string>& names, size_t index) {
       std::ranges::any_of(names, [](const std::string& name) { return split_word(name).starts_with("train"); });
   if (index == 0 && !names_training && (names.size() > 1 || named_split.empty())) return "train";
   return named_split.empty() ? "test" : named_split;
+}
+
+PathPattern::Match with_subclass_appended(PathPattern::Match match) {
+  std::string& label = match.values[PathPattern::kClass];
+  const std::string subclass = std::exchange(match.values[PathPattern::kSubclass], "");
+  if (!subclass.empty()) label += (label.empty() ? "" : "/") + subclass;
+  return match;
 }
 
 }  // namespace
@@ -199,7 +206,8 @@ PathPattern::Token PathPattern::parse_braces(std::string_view inside) const {
   const auto found = std::ranges::find(kPlaceholderNames, name == "label" ? "class" : name);  // as in the index
   if (found == kPlaceholderNames.end())
     fail(ErrorCode::kUsage,
-         "the pattern {} has the unknown placeholder {{{}}}; expected {{class}}, {{split}}, {{site}}, {{group}} for a "
+         "the pattern {} has the unknown placeholder {{{}}}; expected {{class}}, {{subclass}}, {{split}}, {{site}}, "
+         "{{group}} for a "
          "patient, {{id}} or {{channel}}, or * for a part that means nothing",
          shell_quote(text_), inside);
   token.placeholder = static_cast<Placeholder>(found - kPlaceholderNames.begin());
@@ -219,7 +227,7 @@ std::optional<PathPattern::Match> PathPattern::match(const std::string& path) co
   for (const Tokens& tokens : included_) {
     Search found = search(tokens);
     if (!found.first) continue;
-    if (!found.rival) return std::move(found.first);
+    if (!found.rival) return with_subclass_appended(std::move(*found.first));
     const auto [first_value, rival_value] = std::ranges::mismatch(found.first->values, found.rival->values);
     fail(ErrorCode::kData,
          "the pattern {0} is ambiguous: in {1}, {{{2}}} may be \"{3}\" or \"{4}\"; spell out more of the name, write "

@@ -14,13 +14,14 @@ namespace agon {
 ///   **               any number of folders
 ///   {a,b}            one of these texts
 ///   {class}          like *, but not empty; also {site}, {group}, {id} and {channel}
+///   {subclass}       like {class}, to whose value it is appended after a slash
 ///   {split}          a name such as train, val or test
 ///   {class=a,b}      only these values;  {id:d}: only a whole number
 ///   one|other|!not   the first pattern that matches, unless one with a "!" does
 /// A backslash escapes the next character. The suffix of an image may be left out.
 class PathPattern {
  public:
-  enum Placeholder { kClass, kSplit, kSite, kGroup, kId, kChannel, kPlaceholders };
+  enum Placeholder { kClass, kSplit, kSite, kGroup, kId, kChannel, kSubclass, kPlaceholders };
 
   /// Holds what a pattern has read from one path.
   struct Match {

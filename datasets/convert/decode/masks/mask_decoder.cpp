@@ -85,11 +85,13 @@ bool has_soft_edges(std::span<const double> values, int64_t width) {
   return levels.count() > 8 && (levels >> 250).any() && is_noisy_binary(values, width);
 }
 
-/// Converts a value of the mask `where` to an integer. Throws Error(kData) if it is none.
+/// Rounds a value of the mask `where` to an integer. Throws Error(kData) unless it is almost one.
 int32_t integer_mask_value(double value, const std::string& where) {
-  if (value != std::floor(value) || std::abs(value) >= 2 * kFirstColor)
+  constexpr double kTolerance = 0.01;  // Floats that are stored as int16 with a slope come back as 0.99998.
+  const double whole = std::round(value);
+  if (!(std::abs(value - whole) <= kTolerance) || std::abs(whole) >= 2 * kFirstColor)
     fail(ErrorCode::kData, "expected integer classes in the mask {}, found {:g}; {}", where, value, kThresholdAdvice);
-  return static_cast<int32_t>(value);
+  return static_cast<int32_t>(whole);
 }
 
 /// Returns true if the sorted mask `values` are small class numbers and 255, as in {0, 1, 2, 255}. The 255 may then

@@ -73,7 +73,9 @@ std::map<std::string, std::string> declared_names(const nlohmann::json& declarat
 /// Records the names of the channels and mask classes of a dataset of nnU-Net or the Medical Segmentation Decathlon,
 /// from its dataset.json. Appends the mask values that it marks as unannotated to `ignored`.
 void read_nnunet_declarations(ImageFiles& files, const ReadOptions& options, std::vector<int32_t>& ignored) {
-  const std::string& first_mask = files.train.front().mask;
+  const auto annotated = std::ranges::find(files.train, false, &ImageFiles::Entry::has_empty_mask);
+  if (annotated == files.train.end()) return;
+  const std::string& first_mask = annotated->mask;
   const size_t root_end = first_mask.rfind("labelsTr/");
   if (root_end == std::string::npos) return;  // It is another kind of dataset.
   const FileBytes file = files.read(first_mask.substr(0, root_end) + "dataset.json");
@@ -216,6 +218,7 @@ PairShape inspect_pair(const ImageFiles& files, const ImageFiles::Entry& entry, 
   const auto header_of = [&](const std::string& name) { return checked_header(files, name, options); };
   if (entry.mask.empty()) return {.problem = entry.name + " has no mask"};
   PairShape shape{header_of(entry.mask)};
+  if (entry.has_empty_mask && entry.contrasts.empty()) shape.mask.frames /= shape.mask.volumes;
   const ImageHeader& mask = shape.mask;
   std::vector<std::string> names = entry.contrasts;
   names.push_back(entry.name);
@@ -557,6 +560,10 @@ void read_masks_of_split(const ImageFiles& files, const std::vector<ImageFiles::
     const std::string& name = entries[i].mask;
     const ImageHeader& header = headers.at(name);
     const int64_t crops = options.crops_of(header.height, header.width);
+    if (entries[i].has_empty_mask) {
+      std::fill_n(masks + first_sample[i] * area, header.frames * crops * area, 0);
+      return;
+    }
     const bool is_lossy = header.format == "JPEG";
     int64_t sample = first_sample[i];
     decode_mask_values(files, name, header, options, [&](std::span<const double> values) {
