@@ -340,6 +340,15 @@ class Patterns(Case):
         for source in "d --images '{split}/{class}/*'", "e --images '{class}/{group}_*'", "e --hold-out no":
             self.assertNotRegex(self.agon(f"data info {source}"), "has no {split}|number patients")
 
+    def test_numbered_patients_always_leave_a_test_split(self):
+        for first in range(0, 300, 20):
+            for i in range(40):
+                photo(f"{first}/patient{first + i // 5}_{i % 5}.png", i)
+            self.agon(f"data convert {first} {first}.safetensors")
+            train, test = ({i // 5 for i in packed(f"{first}{split}.safetensors")["numbers"]} for split in ("", "-test"))
+            self.assertTrue(test)
+            self.assertEqual(train ^ test, set(range(8)))
+
     def test_classes_that_file_names_number_are_pointed_out(self):
         for i in range(40):
             photo(f"d/obj{i // 10}__{i % 10}.png", i)

@@ -158,6 +158,12 @@ class WebDataset(Case):
         self.assertFalse({i // 4 for i in train["numbers"]} & {i // 4 for i in test["numbers"]})
         self.refuse("d --labels desease", '"disease"')
 
+    def test_patients_in_the_names_of_samples(self):
+        write_tar("d/0.tar", range(80), key=lambda i: f"patient{i // 4}_{i % 4}")
+        train, test = ({i // 4 for i in split["numbers"]} for split in self.read("d --hold-out yes"))
+        self.assertTrue(test)
+        self.assertEqual(train ^ test, set(range(20)))
+
     def test_masks(self):
         write_tar("d/train-0.tar", range(20), lambda i: {"mask.png": encoded(mask_pixels(i))})
         train = self.read("d")[0]

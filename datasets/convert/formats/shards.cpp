@@ -13,6 +13,7 @@
 #include "datasets/convert/list/label_values.h"
 #include "datasets/convert/list/links.h"
 #include "datasets/convert/list/listing.h"
+#include "datasets/convert/list/numbered_names.h"
 #include "datasets/convert/list/path_pattern.h"
 #include "datasets/convert/list/path_words.h"
 #include "datasets/convert/list/table_columns.h"
@@ -315,6 +316,7 @@ RawSource read_shards(const SourceFiles& source, const Paths& shards,
     check_folders_are_explained(index, shards, options);
     if (!index.has(&IndexRow::label)) doubt_other_files(index, options);
   }
+  if (options.holds_out()) group_numbered_patients(index);
   skip_other_files(index);
   return read_index(std::move(index), options);
 }
