@@ -19,7 +19,7 @@ enum class ConfigUse {
 std::string upgrade_config(const std::string& text, const std::string& origin, ConfigUse use);
 
 /// Returns true for a key that the config.toml of an earlier run lacks, and whose default leaves that run unchanged.
-/// upgrade_config() cannot add such a key, because only some algorithms have it, and those may come from a plugin.
+/// upgrade_config() cannot add all such keys, because only some algorithms have them, which may come from a plugin.
 bool is_added_key(const std::string& key);
 
 /// Works like resolve_settings() for a preset or a result of upgrade_config(), which needs no further upgrade.
