@@ -73,7 +73,7 @@ std::string review_advice_lines(const Index& index) {
   if (!index.flaws.empty())
     text += fmt::format("warning: {} files are incomplete; the first: {}\n", index.flaws.size(), index.flaws.front());
   for (const std::string& doubt : index.doubts) text += fmt::format("warning: check the table: {}\n", doubt);
-  if (!index.unread_split_column.empty() && !index.has(&IndexRow::split))
+  if (!index.unread_split_column.empty() && !index.has_test_split())
     text +=
         fmt::format("warning: check the table: it lacks the splits that {}, may define\n", index.unread_split_column);
   if (!index.doubts.empty()) text += inventory_text(index.tree) + "\n";

@@ -198,6 +198,23 @@ class WebDataset(Case):
         self.addCleanup(resource.setrlimit, resource.RLIMIT_NOFILE, limits)
         self.check("d", range(200), names=lambda i: str(i % 3))
 
+    def test_hidden_labels_of_the_test_split(self):
+        write_tar("d/train-0.tar", range(21)), write_tar("d/val-0.tar", range(21, 27))
+        write_tar("d/test-0.tar", range(27, 33), lambda i: {"cls": "-1"})
+        self.check("d", range(21), range(21, 27), lambda i: str(i % 3))
+
+    def test_classes_with_equal_names(self):
+        write_tar("d/0.tar", range(21))
+        new("d/classnames.txt").write_text("crane\nstork\ncrane\n")
+        self.check("d", range(21), names=lambda i: ("crane (0)", "stork", "crane (2)")[i % 3])
+
+    def test_output_of_img2dataset(self):
+        for shard in range(2):
+            write_tar(f"d/{shard:05}.tar", range(shard, 40, 2), lambda i: {"txt": "a leaf", "json": '{"status": "success"}'})
+            pq.write_table(pa.table({"status": ["success"] * 20}), f"d/{shard:05}.parquet")
+            new(f"d/{shard:05}_stats.json").write_text('{"count": 20}')
+        self.check("d", range(40))
+
     def test_flawed_samples(self):
         write_tar("no_image/0.tar", range(20), lambda i: {"cls": str(i % 3)} | ({"png": None} if i == 7 else {}))
         self.refuse("no_image", "has no image", "--skip-bad")
@@ -272,6 +289,29 @@ class Parquet(Case):
                       annotation=lambda i: {"bytes": encoded(mask_pixels(i)), "path": None})
         train = self.read("d.parquet")[0]
         np.testing.assert_array_equal(train["masks"], [mask_pixels(i) for i in train["numbers"]])
+
+    def test_a_training_split_alone_is_checked_like_no_split(self):
+        for column in "is_test", "partition", "split", "holdout":
+            write_parquet(f"{column}/train.parquet", range(40), {column: datasets.Value("int64")}, **{column: lambda i: i % 2})
+            self.refuse(column, f'the column "{column}"', "--hold-out")
+            self.check(column, range(40), names=class_of)
+        write_parquet("d/train.parquet", range(80), image=lambda i: {"bytes": encoded(pixels(i)), "path": f"patient{i // 4}_{i}.png"})
+        train, test = ({i // 4 for i in split["numbers"]} for split in self.read("d --hold-out yes"))
+        self.assertTrue(test)
+        self.assertEqual(train ^ test, set(range(20)))
+
+    def test_a_column_called_label_goes_before_other_classes(self):
+        features = {"label": datasets.Value("string"), "source": datasets.ClassLabel(names=["flickr", "web"])}
+        write_parquet("d.parquet", range(21), features, label=class_of, source=lambda i: i % 2)
+        self.check("d.parquet", range(21), names=class_of)
+
+    def test_names_that_count_the_shards(self):
+        write_parquet("d/train-00000-of-00002-aa.parquet", range(21))
+        self.read("d", "Only 1 of 2 shards")
+        for stale in "d/train-00000-of-00002-bb.parquet", "d/train-00001-of-00003-bb.parquet":
+            write_parquet(stale, range(21, 42))
+            self.refuse("d", "different versions", Path(stale).name)
+            os.remove(stale)
 
     def test_flawed_files(self):
         write_parquet("d.parquet", range(21))

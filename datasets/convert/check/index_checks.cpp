@@ -34,7 +34,8 @@ void check_flaws(const Index& index, const ReadOptions& options) {
   if (complete == 0)
     fail(ErrorCode::kData, "{}\nWrite {{id}} for exactly the part of the path that the files of a pair have in common.",
          problem);
-  const char* const hint = std::ranges::any_of(index.flaws, is_missing_mask_flaw)
+  // If some masks also lack their image, they are more likely misnamed than missing.
+  const char* const hint = std::ranges::all_of(index.flaws, is_missing_mask_flaw)
                                ? "\nIf an image without a mask shows only background, pass --missing-masks empty."
                                : "";
   throw DoubtError(problem + hint, "Correct the files or the patterns, or pass --skip-bad to leave such files out.",
@@ -59,7 +60,7 @@ void check_halves(const Index& index, const ReadOptions& options) {
 }
 
 void check_unread_splits(Index& index, const SplitOptions& options) {
-  if (index.unread_split_column.empty() || index.has(&IndexRow::split)) return;
+  if (index.unread_split_column.empty() || index.has_test_split()) return;
   if (options.hold_out.has_value())
     return index.findings.push_back(
         {Finding::kLayout, "With --hold-out, a column that may define splits is ignored", index.unread_split_column});

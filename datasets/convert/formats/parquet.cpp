@@ -48,7 +48,8 @@ class ImageStore {
   uint64_t size_ = 0;
 };
 
-/// Makes a Shard of the rows of a Parquet file. The image of row 17 in the column "photo" is 00000017.photo.jpeg.
+/// Makes a Shard of the rows of a Parquet file. The image cat.jpg of row 17 in the column "photo" becomes
+/// 00000017-cat.photo.jpeg.
 class ParquetShard {
  public:
   /// Reads the file at `path`, and appends its images to `store`. Throws Error(kData) if it is malformed.
@@ -95,12 +96,14 @@ class ParquetShard {
   }
 
   /// Stores an image, and returns its name. A column that no feature describes holds images if its first value is one.
-  nlohmann::json add_file(const std::string& column, std::span<const std::byte> bytes) {
+  nlohmann::json add_file(const std::string& column, std::span<const std::byte> bytes, const std::string& path) {
     const std::string format = image_format(bytes.first(std::min(bytes.size(), kFormatPrefix)));
     if (!is_image_.try_emplace(column, !format.empty()).first->second) return nlohmann::json::object();
     // Decoders go by the contents, and report those that they do not know.
     const std::string suffix = "." + ascii_lower(format);
-    const std::string name = fmt::format("{:08}.{}{}", rows_, column, has_image_suffix("x" + suffix) ? suffix : ".png");
+    const std::string stem = utf8_text(std::string(stem_of(path).substr(0, 200)));
+    const std::string name = fmt::format("{:08}{}{}.{}{}", rows_, stem.empty() ? "" : "-", stem, column,
+                                         has_image_suffix("x" + suffix) ? suffix : ".png");
     count_unpacked(bytes.size());
     images_[name] = {store_->append(bytes), bytes.size()};
     shard_.image_fields.insert(column);

@@ -45,11 +45,16 @@ nlohmann::json plain_value(const arrow::Scalar& cell) {
 }
 
 /// Passes a cell for whose type is_file() holds to the visitor, and returns its result.
-nlohmann::json file_value(const arrow::Scalar& cell, const std::string& column, const ParquetVisitor& visitor) {
+nlohmann::json file_value(const arrow::Scalar& cell, const std::string& column, const ParquetVisitor& visitor,
+                          const std::string& path = {}) {
   if (!cell.is_valid) return nullptr;
-  if (const auto* members = dynamic_cast<const arrow::StructScalar*>(&cell))
-    return file_value(*value_of(members->field("bytes")), column, visitor);
-  return visitor.file(column, std::as_bytes(std::span(static_cast<const arrow::BaseBinaryScalar&>(cell).view())));
+  const auto* members = dynamic_cast<const arrow::StructScalar*>(&cell);
+  if (!members)
+    return visitor.file(column, std::as_bytes(std::span(static_cast<const arrow::BaseBinaryScalar&>(cell).view())),
+                        path);
+  const std::shared_ptr<arrow::Scalar> own_path = members->field("path").ValueOr(nullptr);
+  return file_value(*value_of(members->field("bytes")), column, visitor,
+                    own_path && own_path->is_valid ? own_path->ToString() : "");
 }
 
 /// Opens a file so that only a page of each column and a few rows are in memory at a time.

@@ -20,8 +20,9 @@ struct ParquetSchema {
 /// Receives the contents of a Parquet file. Its functions may throw.
 struct ParquetVisitor {
   std::function<void(const ParquetSchema&)> schema;  ///< is called first
-  /// Returns the value that stands for a cell of bytes in its row.
-  std::function<nlohmann::json(const std::string& column, std::span<const std::byte> bytes)> file;
+  /// Returns the value that stands for a cell of bytes in its row. `path` is the file's original one, or empty.
+  std::function<nlohmann::json(const std::string& column, std::span<const std::byte> bytes, const std::string& path)>
+      file;
   /// Receives an object of strings, nulls and flat lists. Any other value is an empty object.
   std::function<void(const nlohmann::json&)> row;
 };

@@ -89,9 +89,10 @@ void add_shard(Shards& all, const std::string& path, Shard& shard) {
   table.name = all.tree.prefix + path;
   for (auto& [field, names] : shard.class_names) {
     for (std::string& name : names) name = normalized_name(trimmed(name));
-    if (std::set(names.begin(), names.end()).size() < names.size())
-      fail(ErrorCode::kData, "expected different names for the classes of {} in {}, found one twice", field,
-           table.name);
+    // ImageNet, for example, has two classes named "crane".
+    const std::multiset<std::string> all_names(names.begin(), names.end());
+    for (auto [number, name] : names | std::views::enumerate)
+      if (all_names.count(name) > 1) name += fmt::format(" ({})", number);
     name_classes(table, field, names);
     if (const auto [known, is_new] = all.class_names.try_emplace(field, names); known->second != names)
       known->second.clear();
@@ -122,7 +123,11 @@ void add_shard(Shards& all, const std::string& path, Shard& shard) {
 Shards open_shards(const FileTree& folder, const Paths& shards, const std::function<Shard(const std::string&)>& open) {
   Shards all{.tree = folder, .samples = {.name = fs::path(folder.name) / "metadata"}};
   const std::set<std::string> is_shard(shards.begin(), shards.end());
-  std::erase_if(all.tree.files, [&](const FileTree::File& file) { return is_shard.contains(file.path); });
+  std::erase_if(all.tree.files, [&](const FileTree::File& file) {
+    // img2dataset repeats the fields of 00000.tar in 00000.parquet.
+    return is_shard.contains(file.path) ||
+           (file.path.ends_with(".parquet") && is_shard.contains(fs::path(file.path).replace_extension(".tar")));
+  });
   const auto readers = std::make_shared<std::map<std::string, decltype(FileTree::read)>>();  // by "SHARD/"
   std::vector<Shard> opened(shards.size());
   ParallelPass("opening the shards of " + folder.name, std::ssize(shards)).run(std::ssize(shards), [&](int64_t i) {
@@ -171,6 +176,35 @@ void check_one_family(const Shards& all, const Paths& shards) {
       first, *other, all.tree.name, shell_quote(pattern + field_pattern(all.samples.columns[all.image_columns[0]])));
 }
 
+/// Checks the names that count their shards, as train-00001-of-00008 does. Returns notes on missing shards, and throws
+/// Error(kData) if two names disagree, as those of two versions of a dataset do.
+Findings check_shard_counts(const Paths& shards, const std::string& dataset) {
+  struct Series {
+    std::string total;
+    std::map<std::string, std::string> paths;  // by number
+  };
+  std::map<std::string, Series> by_prefix;
+  for (const std::string& path : shards) {
+    const size_t of = path.rfind("-of-");
+    if (of == path.npos || of == 0) continue;
+    const size_t first = path.find_last_not_of(kDigits, of - 1) + 1;
+    const std::string total = path.substr(of + 4, path.find_first_not_of(kDigits, of + 4) - of - 4);
+    if (first == of || total.empty()) continue;
+    Series& series = by_prefix.try_emplace(path.substr(0, first), total).first->second;
+    const auto [same, is_new] = series.paths.try_emplace(path.substr(first, of - first), path);
+    if (!is_new || series.total != total)
+      fail(ErrorCode::kData,
+           "the shards {} and {} in {} are of different versions of it; move those of one version away",
+           is_new ? series.paths.begin()->second : same->second, path, dataset);
+  }
+  Findings notes;
+  for (const auto& [prefix, series] : by_prefix)
+    if (const double total = parse_double(series.total); static_cast<double>(series.paths.size()) < total)
+      notes.push_back(
+          {Finding::kLayout, fmt::format("Only {} of {} shards are there", series.paths.size(), total), prefix + "*"});
+  return notes;
+}
+
 /// Returns the member of IndexRow that takes the images of `field`, in samples with several images.
 std::string IndexRow::*role_of(const std::string& field) {
   if (is_among(name_key(field), {name_key("condition"), name_key("conditioning_image")})) return &IndexRow::condition;
@@ -217,16 +251,19 @@ Index rows_of_samples(const Shards& all, const ListOptions& options) {
   return index;
 }
 
-/// Returns the field of the labels: the one that --labels names, or else the format's, or else one with class names.
-/// Returns "" to leave the choice to the names of the fields. Throws Error(kData) if several have class names.
+/// Returns the field of the labels: the one that --labels names, or else the format's. Returns "" to leave the choice
+/// to the names of the fields, unless none is called "label" and one has class names. Throws Error(kData) if several
+/// do.
 std::string label_field(const Shards& all, const ListOptions& options) {
   if (!options.labels.empty()) return options.labels;
   if (!all.label_field.empty()) return all.label_field;
-  if (all.class_names.size() == 1) return all.class_names.begin()->first;
-  if (all.class_names.empty() || all.samples.find({"label", "labels"})) return {};
+  const auto usual = all.samples.find({"label", "labels"});
+  if (usual && !std::ranges::contains(all.image_columns, *usual)) return {};
+  Paths fields = all.class_names | std::views::keys | std::ranges::to<Paths>();
+  std::erase(fields, "split");
+  if (fields.size() < 2) return fields.empty() ? "" : fields[0];
   fail(ErrorCode::kData, "the samples of {} have the classes {}; choose one kind, as in --labels {}", all.tree.name,
-       format_list(all.class_names | std::views::keys | std::ranges::to<Paths>()),
-       shell_quote(all.class_names.begin()->first));
+       format_list(fields), shell_quote(fields[0]));
 }
 
 /// Completes the rows of `index` from the fields of their samples, and from the names of their shards. What a pattern
@@ -309,6 +346,8 @@ RawSource read_shards(const SourceFiles& source, const Paths& shards,
   if (!has_patterns) check_one_family(all, shards);
   Index index = has_patterns ? list_rows(all.tree, without_columns, {}) : rows_of_samples(all, options);
   index.layouts.insert(Layout::kShards);
+  if (!has_patterns && fs::is_directory(source.path()))
+    add_findings(index.findings, check_shard_counts(shards, folder.name));
   add_fields(index, all, names_table ? without_columns : ListOptions(options));
   if (names_table) read_label_tables(index, options);
   settle_labels(index, options);

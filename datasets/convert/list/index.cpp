@@ -98,6 +98,11 @@ std::string site_name(const std::string& text) {
   return name;
 }
 
+bool Index::has_test_split() const {
+  const auto held_out = std::ranges::count_if(rows, is_held_out, &IndexRow::split);
+  return held_out > 0 && held_out < std::ssize(rows);
+}
+
 void fill_missing_masks(Index& index) {
   std::set<std::string> annotated_splits;
   for (const IndexRow& row : index.rows)

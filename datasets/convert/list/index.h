@@ -63,6 +63,8 @@ struct Index {
   std::vector<Lack> omissions() const;
   /// Returns true if any row has a value in `column`.
   bool has(std::string IndexRow::*column) const { return !std::ranges::all_of(rows, &std::string::empty, column); }
+  /// Returns true if some rows, but not all, are held out. Otherwise agon chooses the test split.
+  bool has_test_split() const;
   /// Returns the names of its layouts, such as "class folders + splits".
   std::string layout_name() const;
   /// Counts a file as unused.

@@ -18,6 +18,11 @@ std::map<std::string, int64_t> label_counts(const Index& index) {
 
 /// Clears the labels that mark a missing one in a table whose other labels are words.
 void clear_missing_marks(Index& index) {
+  // Competitions hide the labels of their test split behind -1.
+  const auto is_marked_for_training = [](const IndexRow& row) { return row.label == "-1" && !is_held_out(row.split); };
+  if (index.has_test_split() && std::ranges::none_of(index.rows, is_marked_for_training))
+    for (IndexRow& row : index.rows)
+      if (row.label == "-1") row.label.clear();
   std::set<std::string> labels;
   for (const auto& [label, count] : label_counts(index)) labels.insert(label);
   check_no_missing_mark(sorted_class_names(labels), index.tree.name);

@@ -48,7 +48,7 @@ bool names_number_sets(const std::vector<IndexRow>& rows, const Words& counted) 
 
 void group_numbered_patients(Index& index) {
   const bool knows_patients = index.has(&IndexRow::group) || index.layouts.contains(Layout::kDicom);
-  if (knows_patients || index.has(&IndexRow::split) || !names_number_sets(index.rows, kPatientWords)) return;
+  if (knows_patients || index.has_test_split() || !names_number_sets(index.rows, kPatientWords)) return;
   for (IndexRow& row : index.rows)
     if (std::string patient = numbered_word(stem_of(row.file), kPatientWords); !patient.empty())
       row.guessed_group = std::move(patient);

@@ -22,7 +22,7 @@ std::string numbered_word(std::string_view name, const Words& counted);
 bool names_number_sets(const std::vector<IndexRow>& rows, const Words& counted);
 
 /// Sets IndexRow::guessed_group from file names that number patients, such as patient3_a.png, unless the rows have
-/// splits or their patients are known.
+/// a test split or their patients are known.
 void group_numbered_patients(Index& index);
 
 }  // namespace agon

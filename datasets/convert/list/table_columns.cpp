@@ -301,10 +301,15 @@ std::string TableColumns::unread_split_column() const {
     const std::string& name = table_.columns[column];
     const bool names_splits = is_among(name_key(name), {"split", "partition", "subset", "set"}) ||
                               (!split_word(name).empty() && name_key(name).starts_with("is"));
-    if (!names_splits || is_published(column) || column == group) continue;
+    const bool may_be_flag = is_among(name_key(name), {"train", "test", "val", "valid", "validation", "holdout"});
+    if (!(names_splits || may_be_flag) || is_published(column) || column == group) continue;
     std::set<std::string> values;
     for (const std::vector<std::string>& row : table_.rows) values.insert(cell_value(row[column]));
     values.erase("");
+    const auto is_yes_or_no = [](const std::string& value) {
+      return is_among(ascii_lower(value), {"0", "1", "true", "false", "yes", "no"});
+    };
+    if (!names_splits && !std::ranges::all_of(values, is_yes_or_no)) continue;
     if (values.size() > 1 && std::ranges::any_of(values, &std::string::empty, split_word))
       return fmt::format("the column \"{}\" of {}, with values such as \"{:.40}\" and \"{:.40}\"", name, table_.name,
                          *values.begin(), *values.rbegin());
