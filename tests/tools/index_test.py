@@ -876,13 +876,19 @@ class RightOrStopped(Case):
         self.assertEqual(self.names("d/t.csv --encoding gbk"), ["café", "thé"])
 
     def test_titles_above_the_header(self) -> None:
-        for title in "Skin study,,\n,,\n", "Skin study\r\n\r\n", '"Skin, hair",,\n\n', "# Exported: May 2, 2024\n# Rows: 4\n", ",,\n,Skin,\n":
+        for title in "Skin study,,\n,,\n", "Skin study\r\n\r\n", '"Skin, hair",,\n\n', "# Exported: May 2, 2024\n# Rows: 4\n", \
+                ",,\n,Skin,\n", "Study\nExported:,2024-05-02\n":
             with self.subTest(title):
                 self.put_table(title + "file_name,age,dx", ["1,a", "2,b", "3,b", "4,a"])
                 for source in "d --labels t.csv:dx", "d/t.csv --labels dx":
                     self.assertEqual(self.names(source), list("abba"))
                 os.remove("d/1.png")
                 self.refuse("d/t.csv", "row 5 of")
+
+    def test_attributes_do_not_hide_an_empty_label_column(self):
+        self.put_table("file_name,age,dx", ["1,", "2,", "3,", "4,"])
+        for source in "d --labels t.csv:dx", "d/t.csv --labels dx":
+            self.refuse(source + " --attributes age", 'expected values in the column "dx"')
 
     def test_a_workbook_is_refused_with_advice(self) -> None:
         photo("d/0.png")

@@ -104,6 +104,7 @@ bool is_title(std::string_view line, char separator, size_t columns, const std::
   const std::vector<std::string> cells = take_csv_record(line, separator, 0, path);
   if (std::ranges::any_of(cells, has_image_suffix)) return false;
   if (cells[0].starts_with('#') && cells.size() != columns) return true;
+  if (cells.size() > 1 && cells[0].ends_with(':') && !cells[1].ends_with(':')) return true;     // as in "Date:,today"
   const bool is_header_of_pandas = cells.size() == 2 && cells[0].empty() && !cells[1].empty();  // as in ",label"
   return std::ranges::count(cells, "") + 1 >= std::ssize(cells) && !is_header_of_pandas;
 }

@@ -327,8 +327,12 @@ void check_named_columns(std::span<const IndexRow> rows, const std::string& labe
            flag);
   };
   const bool names_label = label != "none" && !is_table_name(label);
+  // Columns of numbers or lists give attributes in place of labels.
+  std::set<std::string> keys = {name_key(label)};
+  for (const std::string& name : split_names(label)) keys.insert(name_key(name));
+  const auto is_named = [&](const auto& cell) { return keys.contains(name_key(cell.first)); };
   check("--labels", names_label ? label : "",
-        [](const IndexRow& row) { return !row.label.empty() || !row.attribute_cells.empty(); });
+        [&](const IndexRow& row) { return !row.label.empty() || std::ranges::any_of(row.attribute_cells, is_named); });
   check("--group-column", options.group_column, [](const IndexRow& row) { return !row.group.empty(); });
   check("--site-column", options.site_column, [](const IndexRow& row) { return !row.site.empty(); });
 }
