@@ -215,7 +215,7 @@ TEST(Upsample, RepeatsAndItsGradientSums) {
     int64_t R, batch, height, width, channels, factor;
   };
   for (const auto& [R, batch, height, width, channels, factor] :
-       {Row{3, 2, 5, 7, 3, 2}, {1, 4, 4, 4, 16, 2}, {2, 1, 2, 3, 1, 3}, {2, 2, 1, 1, 5, 1}}) {
+       {Row{3, 2, 5, 7, 3, 2}, {1, 4, 4, 4, 16, 2}, {2, 3, 6, 7, 20, 2}, {2, 1, 2, 3, 1, 3}, {2, 2, 1, 1, 5, 1}}) {
     const int64_t in = batch * height * width * channels, out = in * factor * factor;
     const auto source = [&](int64_t i) {  // input index of output i
       const int64_t c = i % channels, col = i / channels % (width * factor);
