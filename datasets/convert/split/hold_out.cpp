@@ -141,7 +141,9 @@ RawSource with_new_test_split(const RawSplit& all, const std::vector<bool>& chos
     if (const std::optional<RawSource> better = divided_again(all, chosen, splits)) {
       splits = stored(*better, store);
       duplicates = find_near_duplicates(splits.train, *splits.test);
-      report_findings(splits.train, {{Finding::kLayout, "Near duplicates stay on one side of the held-out split"}});
+      report_findings(splits.train, {{Finding::kLayout,
+                                      "Near duplicates stay on one side of the held-out split if they were found; "
+                                      "shifted or cropped ones may be missed"}});
     }
 
   report_findings(splits.train, duplicates.warnings());
