@@ -31,7 +31,7 @@ struct Backward {
     template <int kWidth>
     __device__ Pack<kWidth> run(int64_t i) const {
       const Pack<kWidth> d = backpropagate(activation, slope, Pack<kWidth>::load(dy + i), Pack<kWidth>::load(y + i));
-      d.store(dy + i);
+      d.store_global(dy + i);
       return d;
     }
   };

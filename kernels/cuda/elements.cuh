@@ -31,6 +31,18 @@ struct Pack {
     else
       *to = value[0];
   }
+  /// Does the same for global memory, and keeps nvcc from splitting the access, which it does in some loops.
+  __device__ void store_global(float* to) const {
+#ifdef __CUDA_ARCH__
+    if constexpr (kWidth == 4) {
+      asm volatile("st.global.v4.f32 [%0], {%1, %2, %3, %4};" ::"l"(__cvta_generic_to_global(to)), "f"(value[0]),
+                   "f"(value[1]), "f"(value[2]), "f"(value[3])
+                   : "memory");
+      return;
+    }
+#endif
+    store(to);
+  }
   /// Loads the first `count` floats of a pack, and zeroes the rest. If `packed` is true, it uses one access, so the
   /// pack must be aligned and either whole or empty (count <= 0).
   static AGON_DEVICE_INLINE Pack load(const float* from, int count, bool packed) {
