@@ -120,7 +120,8 @@ class ParquetShard {
   /// Throws Error(kData) once the file has unpacked to far more than its size.
   void count_unpacked(size_t bytes) {
     constexpr uint64_t kMaxRatio = 1000, kAlwaysAllowed = 16 << 20;
-    if ((unpacked_ += bytes) > kAlwaysAllowed + kMaxRatio * file_size_)
+    unpacked_ += bytes;
+    if (unpacked_ > kAlwaysAllowed + kMaxRatio * file_size_)
       fail(ErrorCode::kData, "{} unpacks to more than {} times its size, which no real dataset does", path_, kMaxRatio);
   }
 
