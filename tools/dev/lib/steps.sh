@@ -33,7 +33,7 @@ run_steps() {
 # test_sanitized ARGUMENT...: runs the tests that ctest's arguments select with the libraries of build-sanitize.
 test_sanitized() {
   prepare_tests --preset sanitize "$@"
-  cmake --preset sanitize
+  cmake --preset sanitize "-D$(grep '^AGON_ARROW:' build/CMakeCache.txt)"
   cmake --build --preset sanitize
   [[ $(tools/dev/lib/sanitized env LD_TRACE_LOADED_OBJECTS=1 build/bin/agon) == */build-sanitize/lib/libagon.so* ]] ||
     { echo "expected build/bin/agon to load the libraries of build-sanitize" >&2; return 1; }
