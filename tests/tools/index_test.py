@@ -11,7 +11,6 @@ import random
 import re
 import shlex
 import shutil
-import struct
 import subprocess
 import sys
 import tempfile
@@ -27,6 +26,7 @@ from ports import reserve_port  # noqa: E402
 interpreter.require_or_skip("PIL", "pandas", "pycocotools")
 import numpy as np  # noqa: E402
 import pandas  # noqa: E402
+from packed_file import read_packed  # noqa: E402
 from PIL import Image, ImageOps  # noqa: E402
 from pycocotools import mask as rle  # noqa: E402
 from pycocotools.coco import COCO  # noqa: E402
@@ -61,12 +61,7 @@ def packed(path):
     """Returns the tensors and metadata of a packed file, with `numbers` and `areas`, the i of photo() and mask()."""
     if not os.path.exists(path):
         return {"numbers": [], "names": []}
-    data = pathlib.Path(path).read_bytes()
-    start = 8 + struct.unpack_from("<Q", data)[0]
-    header = json.loads(data[8:start])
-    types = {"U8": "u1", "I32": "<i4", "F32": "<f4"}
-    found = header.pop("__metadata__") | {
-        name: np.frombuffer(data[start:][slice(*one["data_offsets"])], types[one["dtype"]]).reshape(one["shape"]) for name, one in header.items()}
+    found = read_packed(path)
     found["numbers"] = [round((image.mean() - 30) / 5) for image in found["images"]]
     found["names"] = [json.loads(found["class_names"])[label] for label in found.get("labels", [])]
     found["areas"] = [(one == one[0, 0]).sum() // 16 - 1 for one in found.get("masks", [])]

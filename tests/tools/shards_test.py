@@ -11,7 +11,6 @@ import re
 import resource
 import shlex
 import shutil
-import struct
 import subprocess
 import sys
 import tarfile
@@ -21,6 +20,7 @@ from pathlib import Path
 
 sys.dont_write_bytecode = True
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tools/dev/lib"))
+sys.path.append(str(Path(__file__).resolve().parents[1] / "support"))
 import interpreter  # noqa: E402
 
 interpreter.require_or_skip("numpy", "PIL", "pyarrow", "datasets")
@@ -28,6 +28,7 @@ import datasets  # noqa: E402
 import numpy as np  # noqa: E402
 import pyarrow as pa  # noqa: E402
 import pyarrow.parquet as pq  # noqa: E402
+from packed_file import read_packed  # noqa: E402
 from PIL import Image  # noqa: E402
 
 BUILD = Path(sys.argv.pop(1)).absolute()
@@ -62,13 +63,7 @@ def packed(path):
     """Returns the tensors and the metadata of a packed file, with the `numbers` of its images and their class `names`."""
     if not os.path.exists(path):
         return {"numbers": [], "names": [], "images": []}
-    data = Path(path).read_bytes()
-    start = 8 + struct.unpack_from("<Q", data)[0]
-    header = json.loads(data[8:start])
-    found = header.pop("__metadata__")
-    for name, one in header.items():
-        dtype = {"U8": "u1", "I32": "<i4", "F32": "<f4"}[one["dtype"]]
-        found[name] = np.frombuffer(data[start:][slice(*one["data_offsets"])], dtype).reshape(one["shape"])
+    found = read_packed(path)
     found["numbers"] = [256 * int(image[0, 0, 0]) + int(image[0, 0, 1]) for image in found["images"]]
     found["names"] = [json.loads(found["class_names"])[label] for label in found.get("labels", [])]
     return found
