@@ -33,6 +33,7 @@ dependencies:
   - libsodium
   - libtiff>=4.5
   - libutf8proc
+  - libzip
   - libwebp-base
   - nlohmann_json
   - onednn 3.* omp*

@@ -132,42 +132,42 @@ void check_no_missing_mark(const std::vector<std::string>& labels, const std::st
          source, fmt::format("{}", fmt::join(labels, ",")));
 }
 
-Findings class_warnings(const std::vector<std::string>& names) {
+std::vector<std::string> class_doubts(const std::vector<std::string>& names) {
   static const std::set<std::string> kMissing = {"",     "-",   "?",    "na",   "n/a",       "#n/a",
                                                  "<na>", "nan", "none", "null", "unlabeled", "unlabelled"};
-  Findings warnings;
-  std::vector<std::string> missing, lists, negative;
+  std::vector<std::string> doubts;
   if (const std::vector<std::string> pairs = look_alikes(names); !pairs.empty())
-    warnings.push_back(
-        {Finding::kDoubtfulLabels,
-         fmt::format("the classes {} look alike or may mean the same, but are trained as two{}; "
-                     "spell them alike if they are one",
-                     pairs.front(),
-                     pairs.size() > 1 ? fmt::format(", and so are {} more pairs", pairs.size() - 1) : "")});
+    doubts.push_back(fmt::format(
+        "the classes {} look alike, but are trained as two{}; spell them alike if they are one", pairs.front(),
+        pairs.size() > 1 ? fmt::format(", and so are {} more pairs", pairs.size() - 1) : ""));
+  std::vector<std::string> missing;
+  std::vector<std::string> negative;
   for (const std::string& name : names) {
     if (kMissing.contains(name_key(name))) missing.push_back(name);
     if (parse_double(name) < 0) negative.push_back(name);
-    if (name.find('|') != name.npos || name.starts_with('[')) lists.push_back(name);
   }
   if (negative.size() == 1 && names.size() > 2) missing.push_back(negative.front());  // -1 and 1 alone are classes
   if (!missing.empty())
-    warnings.push_back(
-        {Finding::kDoubtfulLabels,
-         fmt::format("{} may stand for a missing label, but is trained as a class; if so, remove those samples",
-                     quoted_names(missing))});
-  if (!lists.empty())
-    warnings.push_back(
-        {Finding::kDoubtfulLabels,
-         fmt::format("labels such as {} look like lists, but each combination is trained as a class of its own",
-                     quoted_names({lists.front()}))});
+    doubts.push_back(fmt::format("{} is trained as a class; if it stands for a missing label, remove those samples",
+                                 quoted_names(missing)));
+  return doubts;
+}
+
+void add_class_notes(const std::vector<std::string>& names, Findings& findings) {
+  std::vector<std::string> notes = class_doubts(names);
+  const auto is_list = [](const std::string& name) { return name.contains('|') || name.starts_with('['); };
+  if (const auto list = std::ranges::find_if(names, is_list); list != names.end())
+    notes.push_back(
+        fmt::format("labels such as {} look like lists, but each combination is trained as a class of its own",
+                    quoted_names({*list})));
   // Many numeric classes with large values suggest a quantity, such as an age.
   if (names.size() > 20 && std::ranges::all_of(names, is_numeric_class) &&
       parse_double(names.back()) > std::ssize(names))
-    warnings.push_back(
-        {Finding::kDoubtfulLabels,
-         "each number is trained as a class of its own; if they are quantities, pass their column or array as "
-         "--attributes"});
-  return warnings;
+    notes.emplace_back(
+        "each number is trained as a class of its own; if they are quantities, pass their column or array as "
+        "--attributes");
+  for (const std::string& note : notes)
+    if (!std::ranges::contains(findings, note, &Finding::text)) findings.push_back({Finding::kLabels, note});
 }
 
 std::string class_difference(const std::vector<std::string>& one, const std::string& one_place,

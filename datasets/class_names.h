@@ -33,9 +33,12 @@ std::map<std::string, std::string> respelled_labels(const std::map<std::string, 
 /// samples without a label.
 void check_no_missing_mark(const std::vector<std::string>& labels, const std::string& source);
 
-/// Returns a warning for each kind of class name that is probably not meant as a class of its own: look_alikes(), marks
-/// of a missing label such as -1 and "None", and lists of labels.
-Findings class_warnings(const std::vector<std::string>& names);
+/// Returns a message for each kind of name that may not be meant as a class of its own: look_alikes(), and marks of a
+/// missing label such as -1 and "None".
+std::vector<std::string> class_doubts(const std::vector<std::string>& names);
+
+/// Adds notes on class_doubts(), and on classes that look like lists or quantities, unless `findings` has their texts.
+void add_class_notes(const std::vector<std::string>& names, Findings& findings);
 
 /// Compares the class names of two datasets, which messages call `one_place` and `other_place`. Returns a message that
 /// lists the classes that only one of them has. Returns "" if the classes are equal, if either dataset has none, or if

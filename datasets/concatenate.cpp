@@ -3,7 +3,6 @@
 #include <algorithm>
 #include <memory>
 
-#include "datasets/float_samples.h"
 #include "datasets/masks.h"
 #include "datasets/merge_metadata.h"
 
@@ -97,7 +96,7 @@ void set_concatenated_samples(const std::vector<Dataset>& parts, DatasetContents
 
 Dataset concatenate(const std::vector<Dataset>& parts, const DatasetMetadata& merged) {
   const Dataset& first = parts.front();
-  const ClassNames& classes = merged.classes;
+  const ClassNames& classes = merged.class_names;
   const bool needs_no_change = parts.size() == 1 && keeps_labels(class_names_of(first), classes) &&
                                first.annotations().mask_values == merged.annotations.mask_values &&
                                first.annotations().attribute_names == merged.annotations.attribute_names();
@@ -114,7 +113,7 @@ Dataset concatenate(const std::vector<Dataset>& parts, const DatasetMetadata& me
     const std::vector<int32_t> labels = labels_in(class_names_of(part), classes);
     for (const int32_t label : part.labels()) all.labels.push_back(labels[label]);
   }
-  set_units(all, units_of(first));
+  all.units = first.units();
   all.annotations = concatenate_annotations(parts, all.count, merged.annotations);
   if (first.conditions()) {
     std::vector<Dataset> conditions;

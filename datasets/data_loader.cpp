@@ -5,7 +5,6 @@
 
 #include "datasets/convert/convert.h"
 #include "datasets/image/image.h"
-#include "datasets/masks.h"
 #include "datasets/partition/shards.h"
 #include "datasets/sites.h"
 #include "engine/distributed/collectives.h"
@@ -55,6 +54,7 @@ void name_real_samples(const Samples& samples) {
   for (const auto& [value, origin] : {std::pair{samples.images, "real images"},
                                       {samples.labels, "labels"},
                                       {samples.masks, "masks"},
+                                      {samples.conditions, "conditions"},
                                       {samples.attributes, "attributes"}})
     if (value.defined()) value.impl().origin = origin;
 }
@@ -68,17 +68,14 @@ struct DataLoader::Impl {
     // Keep only the shards of this process's workers.
     for (int64_t worker = 0; worker < std::ssize(partition.shards); ++worker)
       if (world.membership().rank_of(worker) != world.processes().rank()) partition.shards[worker].clear();
-    const bool asks_for_other_size = options.size != 0 && (options.size != all.height || options.size != all.width);
-    const bool asks_for_other_channels = options.channels != 0 && options.channels != all.channels;
+    const bool asks_for_other_size =
+        options.size != 0 && (options.size != all.sample.height || options.size != all.sample.width);
+    const bool asks_for_other_channels = options.channels != 0 && options.channels != all.sample.channels;
     if (asks_for_other_size || asks_for_other_channels)
       fail(ErrorCode::kUsage, "cannot change the size or the channels of {}; remove these options", local.name());
     const auto shards = std::make_shared<Shards>(world.shared_device(), local, partition, all.workers);
-    const AnnotationInfo& info = all.annotations;
-    if (local.count() > 0 && info.mask_channels() > 0)
-      shards->set_masks(with_mask_channels(local, info.mask_values, /*only_masks=*/true));
-    if (all.conditions) shards->keep_pairs(*all.conditions);
-    shards->set_conditions(std::ssize(info.attributes), local.annotations().attributes);
-    return of_shards(world, shards, options.batch_size, std::ssize(all.classes), info.mask_channels(),
+    for (const Column column : kAnnotationColumns) shards->add_column(column, all);
+    return of_shards(world, shards, options.batch_size, all.classes,
                      fmt::format("data and partition {:016x}", all.checksum));
   }
 
@@ -116,7 +113,6 @@ struct DataLoader::Impl {
   int64_t classes;
   int64_t batch;
   int64_t batches = 0;  // per iteration, if the iteration determines the position; the members below are then unused
-  int64_t mask_channels = 0;
   int64_t* position = nullptr;  // number of batches drawn so far, which checkpoints store
   uint64_t number = 0;          // index of this loader among those of the training loop
   Buffer<uint64_t> device_position = {};
@@ -124,7 +120,7 @@ struct DataLoader::Impl {
 };
 
 DataLoader DataLoader::of_shards(World& world, std::shared_ptr<const Shards> shards, int64_t batch_size,
-                                 int64_t classes, int64_t mask_channels, const std::string& description) {
+                                 int64_t classes, const std::string& description) {
   const std::vector<int64_t> sizes = sizes_of(shards->class_counts());
   if (batch_size < 1 || std::ranges::min(sizes) < 1)
     fail(ErrorCode::kUsage, "expected a positive batch size and samples for each worker, got {} and [{}] ({})",
@@ -136,7 +132,6 @@ DataLoader DataLoader::of_shards(World& world, std::shared_ptr<const Shards> sha
                                                    .shards = std::move(shards),
                                                    .classes = classes,
                                                    .batch = batch_size,
-                                                   .mask_channels = mask_channels,
                                                    .position = &loop.add_position(),
                                                    .number = number,
                                                    .device_position = {world.shared_device(), 1}}));
@@ -155,14 +150,9 @@ DataLoader::DataLoader(World& world, const std::string& path_or_name, const Load
 DataLoader::DataLoader(World& world, const Dataset& data, const LoaderOptions& options) {
   const Partition split =
       partition(data.labels(), data.count(), data.classes(), world.membership().workers(), options.partition);
-  DatasetMetadata metadata{.channels = data.channels(),
-                           .height = data.height(),
-                           .width = data.width(),
-                           .classes = std::vector<std::string>(data.classes()),
-                           .workers = split.class_counts(data.labels(), data.classes()),
-                           .checksum = data.checksum(),
-                           .annotations = AnnotationInfo::of(data.annotations(), data.labels()),
-                           .conditions = agon::condition_shape(data)};
+  DatasetMetadata metadata{data.schema()};
+  metadata.workers = split.class_counts(data.labels(), data.classes());
+  metadata.checksum = data.checksum();
   // Mix the partition into the checksum, so that resuming with another partition is detected.
   for (const std::vector<int32_t>& shard : split.shards)
     metadata.checksum = 31 * metadata.checksum + checksum64(shard.data(), shard.size() * sizeof(int32_t));
@@ -207,22 +197,21 @@ Samples DataLoader::next(const KeySource& keys) const {
   const int64_t spare = b;  // Leaves room to append a generated batch without copying this one.
   Samples samples{tape.empty(b, shape(), spare)};
   if (loader.classes > 0) samples.labels = tape.empty_labels(b, loader.classes, spare);
-  Batch to{tensor_of(samples.images), labels_of(samples.labels)};
-  if (const std::optional<Shape> condition = loader.shards->condition()) {
-    // The shards of a built-in algorithm hold its conditions here, and those of a user's loader hold attributes.
-    Value& destination = follows_iteration ? samples.conditions : samples.attributes;
-    destination = tape.empty(b, *condition, spare);
-    to.condition = tensor_of(destination);
-  }
-  loader.shards->sample(key, draws, to);
-  if (loader.mask_channels > 0) {
-    samples.masks = tape.empty(b, {shape().height, shape().width, loader.mask_channels});
-    loader.shards->sample_masks(key, draws, tensor_of(samples.masks));
-  }
-  if (const std::optional<Shape> pair = loader.shards->pair_shape()) {
-    samples.conditions = tape.empty(b, *pair);
-    loader.shards->sample_pairs(key, draws, tensor_of(samples.conditions));
-    samples.conditions.impl().origin = "conditions";
+  const Shards& shards = *loader.shards;
+  shards.sample(key, draws, {tensor_of(samples.images), labels_of(samples.labels)});
+  const auto draw = [&](Column column, int64_t spare_rows) {
+    const std::optional<Shape> column_shape = shards.shape(column);
+    if (!column_shape) return Value();
+    const Value values = tape.empty(b, *column_shape, spare_rows);
+    shards.sample(column, key, draws, tensor_of(values));
+    return values;
+  };
+  if (follows_iteration) {  // The built-in networks take one condition, and only their teacher reads masks.
+    samples.conditions = draw(shards.shape(Column::kAttributes) ? Column::kAttributes : Column::kConditions, spare);
+  } else {
+    samples.attributes = draw(Column::kAttributes, spare);
+    samples.masks = draw(Column::kMasks, 0);
+    samples.conditions = draw(Column::kConditions, 0);
   }
   std::vector<Tensor> features;
   for (const Shape& shape : loader.shards->feature_shapes())
@@ -236,8 +225,10 @@ Samples DataLoader::next(const KeySource& keys) const {
 int64_t DataLoader::batch_size() const { return impl_->batch; }
 Shape DataLoader::shape() const { return impl_->shards->shape(); }
 int64_t DataLoader::classes() const { return impl_->classes; }
-int64_t DataLoader::mask_channels() const { return impl_->mask_channels; }
-std::optional<Shape> DataLoader::condition_shape() const { return impl_->shards->pair_shape(); }
+int64_t DataLoader::mask_channels() const {
+  return impl_->shards->shape(Column::kMasks).value_or(Shape{.channels = 0}).channels;
+}
+std::optional<Shape> DataLoader::condition_shape() const { return impl_->shards->shape(Column::kConditions); }
 
 int64_t DataLoader::size(int64_t worker) const {
   if (const int64_t workers = std::ssize(impl_->shards->class_counts()); worker < 0 || worker >= workers)

@@ -33,10 +33,10 @@ class DataLoader {
   /// Gives worker n the dataset at paths[n], which only its process reads. The others learn its DatasetMetadata:
   /// shapes, class names, counts and checksums.
   static DataLoader of_sites(World& world, const std::vector<std::string>& paths, const LoaderOptions& options = {});
-  /// Creates a loader that draws from `shards`. Batches have labels if `classes` > 0, and masks if `mask_channels` > 0.
+  /// Creates a loader that draws from `shards`. Batches have labels if `classes` > 0.
   /// Checkpoints record `description`, to detect a resumption with other data.
   static DataLoader of_shards(World& world, std::shared_ptr<const Shards> shards, int64_t batch_size, int64_t classes,
-                              int64_t mask_channels, const std::string& description);
+                              const std::string& description);
   /// Creates a loader that draws at most `batches` batches per iteration from `shards`, which must outlive it. Batches
   /// have labels if `classes` > 0. The position is computed from the iteration, so a worker that joins late is in step.
   DataLoader(World& world, const Shards& shards, int64_t batch_size, int64_t classes, int64_t batches);

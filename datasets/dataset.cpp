@@ -107,18 +107,33 @@ Dataset::Dataset(DatasetContents contents) : contents_(std::move(contents)) {
   if (!std::all_of(contents_.floats, contents_.floats + values, [](float v) { return std::isfinite(v); }))
     fail(ErrorCode::kData, "expected finite values, found NaN or infinity in {}", name);
 
+  SampleUnits& units = contents_.units;
+  if (units.empty()) units.shape.clear();
+  if (!units.empty() && units.shape.empty()) units.shape = {channels(), height(), width()};
+
   check_annotations(contents_);
   for (std::string& class_name : contents_.class_names) class_name = normalized_name(class_name);
   classes_ = detail::classes_of(name, count(), contents_.labels, contents_.class_names);
   checksum_ = contents_.checksum ? *contents_.checksum : fingerprint(contents_);
 }
 
-Dataset Dataset::placeholder(const std::string& name, int64_t channels, int64_t height, int64_t width, bool floats) {
+Dataset Dataset::placeholder(const std::string& name, const Shape& sample, bool floats) {
   static const float kNoValue = 0;
   Dataset data;
-  data.contents_ = {.name = name, .channels = channels, .height = height, .width = width};
+  data.contents_ = {.name = name, .channels = sample.channels, .height = sample.height, .width = sample.width};
   if (floats) data.contents_.floats = &kNoValue;
   return data;
+}
+
+Schema Dataset::schema() const {
+  return {.sample = shape(),
+          .classes = classes(),
+          .class_names = class_names(),
+          .is_float = is_float(),
+          .units = units(),
+          .pixels = pixel_info(),
+          .annotations = AnnotationInfo::of(annotations(), labels()),
+          .conditions = conditions() ? std::optional(conditions()->shape()) : std::nullopt};
 }
 
 DatasetContents Dataset::contents() const {

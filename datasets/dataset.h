@@ -9,6 +9,8 @@
 #include "datasets/annotations.h"
 #include "datasets/finding.h"
 #include "datasets/pixel_info.h"
+#include "datasets/sample_units.h"
+#include "datasets/schema.h"
 
 namespace agon {
 
@@ -29,11 +31,10 @@ struct DatasetContents {
   double spread = 0;                     ///< standard deviation of each Gaussian
   std::shared_ptr<const void> storage;   ///< keeps the memory of `images` or `floats` alive
   std::optional<uint64_t> checksum;      ///< if known; avoids reading a large memory-mapped file
-  std::vector<Window> windows;           ///< [channels], the source's units of `floats`; empty: they were not scaled
-  std::vector<int64_t> sample_shape;     ///< one sample's shape in the source array, if not [channels, height, width]
-  Findings findings;                     ///< notes and warnings from reading the source
-  PixelInfo pixel_info;                  ///< what the values mean
-  Annotations annotations;               ///< masks, attributes, groups and sites
+  SampleUnits units;        ///< the source's units of `floats`; its shape defaults to [channels, height, width]
+  Findings findings;        ///< notes and warnings from reading the source
+  PixelInfo pixel_info;     ///< what the values mean
+  Annotations annotations;  ///< masks, attributes, groups and sites
   std::shared_ptr<const Dataset> conditions;  ///< `count` uint8 images of any size, one for each sample; or null
 };
 
@@ -55,7 +56,7 @@ class Dataset {
   /// non-finite values.
   explicit Dataset(DatasetContents contents);
   /// Returns a dataset with this sample shape and no samples, as a placeholder for data held by other sites.
-  static Dataset placeholder(const std::string& name, int64_t channels, int64_t height, int64_t width, bool floats);
+  static Dataset placeholder(const std::string& name, const Shape& sample, bool floats);
 
   /// Returns the dataset's source, for messages.
   const std::string& name() const { return contents_.name; }
@@ -67,6 +68,10 @@ class Dataset {
   int64_t height() const { return contents_.height; }
   /// Returns the width of a sample, in pixels.
   int64_t width() const { return contents_.width; }
+  /// Returns the shape of a sample.
+  Shape shape() const { return {height(), width(), channels()}; }
+  /// Describes the columns and classes. Takes time in proportion to the number of attribute values.
+  Schema schema() const;
   /// Returns the number of values in one sample.
   int64_t values_per_item() const { return channels() * height() * width(); }
 
@@ -78,10 +83,8 @@ class Dataset {
   const uint8_t* images() const { return contents_.images; }
   /// Returns the float samples [count, channels, height, width] in [-1, 1], or null for images.
   const float* floats() const { return contents_.floats; }
-  /// Returns the source values [channels] that -1 and 1 stand for in floats(); empty if they were not scaled.
-  const std::vector<Window>& windows() const { return contents_.windows; }
-  /// Returns one sample's shape in the source array; empty if it is [channels, height, width].
-  const std::vector<int64_t>& sample_shape() const { return contents_.sample_shape; }
+  /// Returns how floats() map to the source's values; empty if they were not scaled.
+  const SampleUnits& units() const { return contents_.units; }
   /// Returns the notes on how the source was read, and the warnings about it.
   const Findings& findings() const { return contents_.findings; }
   /// Appends the findings in `more` that findings() does not contain yet.

@@ -19,6 +19,7 @@ struct FindingTraits {
 constexpr FindingTraits kFindingTraits[] = {
     {Finding::kLayoutName, "layout_name", Severity::kNote},
     {Finding::kLayout, "layout", Severity::kNote},
+    {Finding::kLabels, "labels", Severity::kNote},
     {Finding::kPixels, "pixels", Severity::kNote},
     {Finding::kMasks, "masks", Severity::kNote},
     {Finding::kLeftOut, "left_out", Severity::kNote},
@@ -31,6 +32,7 @@ constexpr FindingTraits kFindingTraits[] = {
      "The held-out split shares patients or near duplicates with the training split."},
     {Finding::kPoorSplit, "poor_split", Severity::kWarning,
      "The held-out split is too small, or does not represent the training split."},
+    {Finding::kBlankImages, "blank_images", Severity::kWarning, "Many real images are blank or nearly uniform."},
     {Finding::kDoubtfulLabels, "doubtful_labels", Severity::kWarning,
      "The classes or sites of the real images may have been misread."},
     {Finding::kDoubtfulPixels, "doubtful_pixels", Severity::kWarning,

@@ -18,6 +18,7 @@ struct Finding {
   enum Kind {
     kLayoutName,
     kLayout,
+    kLabels,
     kPixels,
     kMasks,
     kLeftOut,
@@ -26,6 +27,7 @@ struct Finding {
     kIdentifyingNames,
     kSplitsOverlap,
     kPoorSplit,
+    kBlankImages,
     kDoubtfulLabels,
     kDoubtfulPixels,
     kDoubtfulMasks,

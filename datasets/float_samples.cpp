@@ -25,8 +25,8 @@ DatasetContents description_of(const Dataset& data) {
 
 /// Returns the value in the source's units that `value` of a channel stands for.
 double source_value(const Dataset& data, int64_t channel, float value) {
-  if (data.windows().empty()) return value;
-  const auto [low, high] = data.windows()[channel];
+  if (data.units().empty()) return value;
+  const auto [low, high] = data.units().windows[channel];
   return std::lerp(low, high, (value + 1.) / 2);
 }
 
@@ -37,27 +37,9 @@ uint8_t quantize_value(float value) {
 
 }  // namespace
 
-SampleUnits units_of(const std::vector<Window>& windows, const std::vector<int64_t>& sample_shape) {
-  SampleUnits units{.shape = sample_shape};
-  for (const auto& [low, high] : windows) units.windows.push_back({low, high});
-  return units;
-}
-
-SampleUnits units_of(const Dataset& data) {
-  if (data.windows().empty()) return {};
-  const std::vector<int64_t> default_shape{data.channels(), data.height(), data.width()};
-  return units_of(data.windows(), data.sample_shape().empty() ? default_shape : data.sample_shape());
-}
-
-void set_units(DatasetContents& contents, const SampleUnits& units) {
-  contents.windows.clear();
-  for (const auto& [low, high] : units.windows) contents.windows.push_back({low, high});
-  contents.sample_shape = units.shape;
-}
-
 std::vector<float> denormalize(const Dataset& data) {
   const int64_t channels = data.channels(), pixels = data.height() * data.width();
-  const bool channels_last = units_of(data).channels_last();
+  const bool channels_last = data.units().channels_last();
   std::vector<float> values(data.count() * channels * pixels);
   const float* from = data.floats();
   for (int64_t i = 0; i < data.count(); ++i)
@@ -69,17 +51,17 @@ std::vector<float> denormalize(const Dataset& data) {
 }
 
 Dataset rescale(const Dataset& data, const SampleUnits& units) {
-  if (!data.is_float() || data.count() == 0 || units_of(data).windows == units.windows) return data;
+  if (!data.is_float() || data.count() == 0 || data.units().windows == units.windows) return data;
   const bool has_other_channels = !units.empty() && std::ssize(units.windows) != data.channels();
   if (has_other_channels) return data;
   DatasetContents contents = description_of(data);
-  set_units(contents, units);
+  contents.units = units;
   const int64_t size = data.count() * data.values_per_item();
   const auto values = std::make_shared<SampleBuffer>(size * sizeof(float));
   for (int64_t i = 0; i < size; ++i) {
     const int64_t c = i / (data.height() * data.width()) % data.channels();
     const double value = source_value(data, c, data.floats()[i]);
-    values->as<float>()[i] = static_cast<float>(units.empty() ? value : normalize(value, contents.windows[c]));
+    values->as<float>()[i] = static_cast<float>(units.empty() ? value : normalize(value, units.windows[c]));
   }
   contents.floats = values->as<float>();
   contents.storage = values;
@@ -93,8 +75,8 @@ DataSource rescale(DataSource data, const SampleUnits& units) {
 }
 
 Dataset quantize(const Dataset& data) {
-  if (!data.is_float() || (data.is_points() && data.windows().empty())) return data;
-  if (data.count() == 0) return Dataset::placeholder(data.name(), data.channels(), data.height(), data.width(), false);
+  if (!data.is_float() || (data.is_points() && data.units().empty())) return data;
+  if (data.count() == 0) return Dataset::placeholder(data.name(), data.shape(), false);
   const auto pixels = std::make_shared<SampleBuffer>(data.count() * data.values_per_item());
   std::transform(data.floats(), data.floats() + pixels->size(), pixels->begin(), quantize_value);
   DatasetContents contents = description_of(data);

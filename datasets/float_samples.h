@@ -1,5 +1,6 @@
 #pragma once
 
+#include <array>
 #include <cstdint>
 #include <span>
 #include <vector>
@@ -15,12 +16,6 @@ namespace agon {
 inline double normalize(double value, const Window& window) {
   return window.high > window.low ? 2 * (value - window.low) / (window.high - window.low) - 1 : 0;
 }
-
-/// Returns the windows and sample shape of a dataset, in the form that files store.
-SampleUnits units_of(const std::vector<Window>& windows, const std::vector<int64_t>& sample_shape);
-SampleUnits units_of(const Dataset& data);
-/// Sets the windows and the sample shape of `contents`.
-void set_units(DatasetContents& contents, const SampleUnits& units);
 
 /// Returns float samples as they were in the source array: [count, sample_shape...], in its units.
 std::vector<float> denormalize(const Dataset& data);

@@ -18,7 +18,10 @@ constexpr int64_t kMinImagesToSplit = 20;
 
 /// Returns for each image whether its hash assigns it to the test split, before near duplicates are considered. Returns
 /// an empty vector if hold_out() would not split the data.
-std::vector<bool> held_out_mask(const RawSplit& all);
+///
+/// The first bucket of tenth_of() is empty for a third of the datasets with ten patients. With `redraws`, the next
+/// bucket that holds at most a quarter of the images then takes its place.
+std::vector<bool> held_out_mask(const RawSplit& all, bool redraws = true);
 
 /// Throws Error(kData) if the two splits differ in sample shape or class names. `Split` is Dataset or RawSplit.
 template <class Split>
@@ -47,7 +50,7 @@ void check_alike(const Split& train, const std::string& train_name, const Split&
        test_name);
 }
 
-/// Hashes the key of an image to one of ten buckets. The images in bucket 0 are held out.
+/// Hashes the key of an image to one of ten buckets.
 int tenth_of(uint64_t key);
 
 }  // namespace agon

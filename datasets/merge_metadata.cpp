@@ -19,10 +19,8 @@ namespace {
 constexpr int64_t kMaxClassCounts = 1 << 22;  // of all sites together
 
 std::string shape_text(const DatasetMetadata& site) {
-  const char* kind = "images";
-  if (site.points) kind = site.height * site.width == 1 ? "points" : "float samples";
-  return fmt::format("{}{} of {} x {} x {}{}", site.classes.empty() ? "unlabeled " : "labeled ", kind, site.channels,
-                     site.height, site.width, site.conditions ? " with conditions of " + site.conditions->text() : "");
+  return fmt::format("{} {}{}", site.classes == 0 ? "unlabeled" : "labeled", site.samples_text(),
+                     site.conditions ? " with conditions of " + site.conditions->text() : "");
 }
 
 /// Returns the classes of all `parts`: the longest list if all others are prefixes of it, else the sorted union. Throws
@@ -30,19 +28,20 @@ std::string shape_text(const DatasetMetadata& site) {
 /// names each part in messages.
 ClassNames common_classes(const std::vector<DatasetMetadata>& parts, const std::vector<std::string>& places) {
   const ClassNames& longest =
-      std::ranges::max_element(parts, {}, [](const auto& part) { return part.classes.size(); })->classes;
-  if (std::ranges::all_of(parts, [&](const auto& part) { return keeps_labels(part.classes, longest); })) return longest;
+      std::ranges::max_element(parts, {}, [](const auto& part) { return part.class_names.size(); })->class_names;
+  if (std::ranges::all_of(parts, [&](const auto& part) { return keeps_labels(part.class_names, longest); }))
+    return longest;
   const auto is_named = [](const DatasetMetadata& part) {
-    return std::ranges::none_of(part.classes, is_numeric_class);
+    return std::ranges::none_of(part.class_names, is_numeric_class);
   };
   const auto named = std::ranges::find_if(parts, is_named);
   std::set<std::string> all;
   std::map<std::string, std::pair<std::string, size_t>> spellings;  // by name_key(): the first one, and its part
   for (size_t i = 0; i < parts.size(); ++i) {
-    const ClassNames& part_classes = parts[i].classes;
+    const ClassNames& part_classes = parts[i].class_names;
     if (named != parts.end() && std::ranges::all_of(part_classes, is_numeric_class))
       fail(ErrorCode::kData, "expected class names such as \"{}\" in {}, found only numbers in {}; name its classes",
-           named->classes.front(), places[named - parts.begin()], places[i]);
+           named->class_names.front(), places[named - parts.begin()], places[i]);
     for (const std::string& name : part_classes) {
       const auto& [first, part] = spellings.try_emplace(name_key(name), name, i).first->second;
       const bool is_new_name = all.insert(name).second;
@@ -158,7 +157,7 @@ void pool_attribute_statistics(const std::vector<DatasetMetadata>& parts, double
 
 /// Maps each label of `part` to its index in `classes`. Unlabeled data count as the single class 0.
 std::vector<int32_t> merged_labels_of(const DatasetMetadata& part, const ClassNames& classes) {
-  return part.classes.empty() ? std::vector{0} : labels_in(part.classes, classes);
+  return part.class_names.empty() ? std::vector{0} : labels_in(part.class_names, classes);
 }
 
 /// Returns the annotations of all `parts` together, whose labels refer to `classes`. Attributes are matched by name,
@@ -212,7 +211,7 @@ uint64_t merge_checksums(const std::vector<DatasetMetadata>& parts, const ClassN
   uint64_t checksum = 0;
   for (size_t i = 0; i < parts.size(); ++i) {
     checksum = i == 0 ? parts[i].checksum : combined(checksum, parts[i].checksum);
-    if (keeps_labels(parts[i].classes, classes)) continue;
+    if (keeps_labels(parts[i].class_names, classes)) continue;
     // A renamed class may change the labels, and a resumed run must notice that.
     const std::vector<int32_t> labels = merged_labels_of(parts[i], classes);
     checksum = combined(checksum, checksum64(labels.data(), labels.size() * sizeof(int32_t)));
@@ -253,10 +252,10 @@ DatasetMetadata merge_metadata(const std::vector<DatasetMetadata>& parts, const 
   common_mask_values(parts, places);
   for (size_t i = 1; i < parts.size(); ++i) check_compatible(parts.front(), places.front(), parts[i], places[i]);
   DatasetMetadata all = parts.front();
-  all.classes = common_classes(parts, places);
-  all.annotations = merge_annotations(parts, all.classes, places);
-  all.workers = merge_class_counts(parts, all.classes);
-  all.checksum = merge_checksums(parts, all.classes);
+  all.set_classes(common_classes(parts, places));
+  all.annotations = merge_annotations(parts, all.class_names, places);
+  all.workers = merge_class_counts(parts, all.class_names);
+  all.checksum = merge_checksums(parts, all.class_names);
   all.checksums.clear();
   for (const DatasetMetadata& part : parts) {
     all.checksums.insert(all.checksums.end(), part.checksums.begin(), part.checksums.end());

@@ -213,8 +213,8 @@ Dataset read_packed(const SafetensorsFile& file, std::shared_ptr<const void> sto
   if (file.contains("labels")) contents.labels = read_labels(file);
   if (images.dtype == "F32") {
     set_packed_floats(images, contents);
-    set_units(contents, SampleUnits::from_json(file.metadata("units"), contents.channels, contents.height,
-                                               contents.width, file.path()));
+    contents.units =
+        SampleUnits::from_json(file.metadata("units"), contents.channels, contents.height, contents.width, file.path());
     read_gaussian_mixture(file, contents);
   } else {
     contents.images = reinterpret_cast<const uint8_t*>(images.data);
@@ -247,7 +247,7 @@ void write_packed(AtomicFile& file, const Dataset& data, const std::string& spli
   if (!provenance.empty()) writer.metadata("provenance", provenance);
 
   const int64_t count = subset != nullptr ? static_cast<int64_t>(subset->size()) : data.count();
-  if (!data.windows().empty()) writer.metadata("units", units_of(data).to_json());
+  if (!data.units().empty()) writer.metadata("units", data.units().to_json());
   const auto* items = data.is_float() ? reinterpret_cast<const std::byte*>(data.floats())
                                       : reinterpret_cast<const std::byte*>(data.images());
   const size_t item_bytes = static_cast<size_t>(data.values_per_item()) * (data.is_float() ? sizeof(float) : 1);
@@ -275,7 +275,7 @@ void write_packed(AtomicFile& file, const RawSplit& data, const std::string& spl
   check_room(file.path(), data);
   SafetensorsWriter writer(FileKind::kDataset);
   add_description(writer, data.name, data.class_names, data.findings, data.pixel_info, split, data.labels);
-  if (data.is_float()) writer.metadata("units", units_of(data.windows, data.sample_shape).to_json());
+  if (data.is_float()) writer.metadata("units", data.units.to_json());
   add_samples(writer, data.is_float(), {data.count, data.channels, data.height, data.width}, data.annotations,
               decoder_of(data));
   if (data.conditions) add_conditions(writer, *data.conditions);

@@ -27,6 +27,17 @@ uint64_t hash_planes(std::span<const Value> planes, int64_t channels) {
 
 }  // namespace
 
+Schema RawSplit::schema() const {
+  return {.sample = shape(),
+          .classes = detail::classes_of(name, count, labels, class_names),
+          .class_names = class_names,
+          .is_float = is_float(),
+          .units = units,
+          .pixels = pixel_info,
+          .annotations = AnnotationInfo::of(annotations, labels),
+          .conditions = conditions ? std::optional(conditions->shape()) : std::nullopt};
+}
+
 RawSplit subset(const RawSplit& split, std::vector<int32_t> indices) {
   RawSplit part = split;
   part.count = std::ssize(indices);
@@ -100,8 +111,7 @@ Dataset in_memory(const RawSplit& split) {
                   .labels = split.labels,
                   .class_names = split.class_names,
                   .storage = pixels,
-                  .windows = split.windows,
-                  .sample_shape = split.sample_shape,
+                  .units = split.units,
                   .findings = split.findings,
                   .pixel_info = split.pixel_info,
                   .annotations = split.annotations,
@@ -118,8 +128,7 @@ RawSplit unpacked(const Dataset& data) {
                  .class_names = data.class_names(),
                  .findings = data.findings(),
                  .pixel_info = data.pixel_info(),
-                 .windows = data.windows(),
-                 .sample_shape = data.sample_shape(),
+                 .units = data.units(),
                  .annotations = data.annotations()};
   if (data.conditions()) split.conditions = std::make_shared<RawSplit>(unpacked(*data.conditions()));
   if (const std::vector<int32_t>& groups = data.annotations().groups; !groups.empty())

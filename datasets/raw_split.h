@@ -32,14 +32,16 @@ struct RawSplit {
   Findings findings;
   PixelInfo pixel_info;
 
-  /// Holds the source's units [channels] of float samples. If it is not empty, `image` writes float32 in [-1, 1].
-  std::vector<Window> windows;
-  std::vector<int64_t> sample_shape;           ///< see Dataset::sample_shape()
+  SampleUnits units;                           ///< unless it is empty, `image` writes float32 in [-1, 1]
   Annotations annotations;                     ///< decoded already
   std::shared_ptr<const RawSplit> conditions;  ///< an 8-bit image of any size for each image, or null
 
   /// Returns true if the samples are floats, not uint8 images.
-  bool is_float() const { return !windows.empty(); }
+  bool is_float() const { return !units.empty(); }
+  /// Returns the shape of an image.
+  Shape shape() const { return {height, width, channels}; }
+  /// Returns the schema that the decoded images will have. Throws Error(kData) if a label is out of range.
+  Schema schema() const;
   /// Returns the size of one decoded image, in bytes.
   int64_t image_bytes() const { return channels * height * width * (is_float() ? 4 : 1); }
 };

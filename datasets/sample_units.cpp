@@ -1,5 +1,6 @@
 #include "datasets/sample_units.h"
 
+#include <array>
 #include <cfloat>
 #include <nlohmann/json.hpp>
 
@@ -14,7 +15,8 @@ bool SampleUnits::channels_last() const {
 }
 
 std::string SampleUnits::to_json() const {
-  const nlohmann::json json = {{"shape", shape}, {"windows", windows}};
+  nlohmann::json json = {{"shape", shape}};
+  for (const auto& [low, high] : windows) json["windows"].push_back({low, high});
   return empty() ? "" : json_text(json);
 }
 
@@ -24,7 +26,8 @@ SampleUnits SampleUnits::from_json(const std::string& text, int64_t channels, in
   try {
     const nlohmann::json json = parse_json(text);
     SampleUnits units;
-    json.at("windows").get_to(units.windows);
+    for (const auto& [low, high] : json.at("windows").get<std::vector<std::array<double, 2>>>())
+      units.windows.push_back({low, high});
     json.at("shape").get_to(units.shape);
     const bool is_image_or_point = height > 1 || (width == 1 && channels == 2);
     bool valid = is_image_or_point && std::ssize(units.windows) == channels && units.shape.size() <= 32;

@@ -1,16 +1,17 @@
 #pragma once
 
-#include <array>
 #include <cstdint>
 #include <string>
 #include <vector>
+
+#include "datasets/pixel_info.h"
 
 namespace agon {
 
 /// Describes how float samples [channels, height, width] in [-1, 1] map to the array that they were read from.
 struct SampleUnits {
-  std::vector<std::array<double, 2>> windows;  ///< [channels], the values that -1 and 1 stand for; empty: not scaled
-  std::vector<int64_t> shape;                  ///< shape of one sample in the source array
+  std::vector<Window> windows;  ///< [channels], the values that -1 and 1 stand for; empty: not scaled
+  std::vector<int64_t> shape;   ///< shape of one sample in the source array
 
   bool operator==(const SampleUnits&) const = default;
 

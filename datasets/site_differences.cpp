@@ -5,7 +5,6 @@
 #include "datasets/class_names.h"
 #include "datasets/dataset.h"
 #include "datasets/finding.h"
-#include "datasets/masks.h"
 #include "datasets/pixel_info.h"
 #include "datasets/pixel_text.h"
 #include "datasets/site_metadata.h"
@@ -24,17 +23,18 @@ class DifferenceFinder {
   /// in its classes. Each of the two is reported against only the first such part.
   void add(const DatasetMetadata& part, const std::string& place) {
     constexpr size_t kMaxRemembered = 16;
-    const auto is_same = [&](const Part& seen) { return seen.pixels == part.pixels && seen.classes == part.classes; };
+    const auto is_same = [&](const Part& seen) {
+      return seen.pixels == part.pixels && seen.classes == part.class_names;
+    };
     if (remembered_.size() == kMaxRemembered || std::ranges::any_of(remembered_, is_same)) return;
     // Labels that derive from masks depend on which structures a part happens to show, so they may differ.
-    const bool is_labeled_by_masks =
-        !part.annotations.mask_values.empty() && std::ranges::all_of(part.classes, is_foreground_class);
+    const bool is_labeled_by_masks = part.has_foreground_classes();
     std::vector<std::string> pixel_messages;
     std::string class_message;
     for (const Part& seen : remembered_) {
       if (pixel_messages.empty()) pixel_messages = pixel_differences(seen.pixels, seen.place, part.pixels, place);
       if (class_message.empty() && !is_labeled_by_masks)
-        class_message = class_difference(seen.classes, seen.place, part.classes, place, /*subset_is_fine=*/true);
+        class_message = class_difference(seen.classes, seen.place, part.class_names, place, /*subset_is_fine=*/true);
     }
     for (const std::string& message : pixel_messages) log_warning("warning: {}", message);
     if (!class_message.empty()) log_warning("warning: {}", class_message);
@@ -42,9 +42,10 @@ class DifferenceFinder {
     // Remember this part for later comparisons only if it differs from the earlier ones, or has more properties.
     const bool differs = !pixel_messages.empty() || !class_message.empty();
     const auto covers = [&](const Part& seen) {
-      return seen.classes.size() >= part.classes.size() && seen.pixels.covers(part.pixels);
+      return seen.classes.size() >= part.class_names.size() && seen.pixels.covers(part.pixels);
     };
-    if (differs || std::ranges::none_of(remembered_, covers)) remembered_.push_back({place, part.classes, part.pixels});
+    if (differs || std::ranges::none_of(remembered_, covers))
+      remembered_.push_back({place, part.class_names, part.pixels});
   }
 
  private:
@@ -75,7 +76,7 @@ void warn_about_missing_annotations(const DatasetMetadata& site, const Annotatio
 void warn_about_evaluation_data(const Sites& sites, const DatasetMetadata& evaluation) {
   const DatasetMetadata& first = sites.metadata().front();
   warn_about_pixels(first.pixels, "site " + first.site, evaluation.pixels, "the evaluation data");
-  const std::string message = class_difference(sites.all().classes, "the federation", evaluation.classes,
+  const std::string message = class_difference(sites.all().class_names, "the federation", evaluation.class_names,
                                                "the evaluation data", /*subset_is_fine=*/false);
   if (!message.empty()) log_warning("warning: {}", message);
 }

@@ -4,7 +4,6 @@
 #include <array>
 #include <nlohmann/json.hpp>
 
-#include "datasets/float_samples.h"
 #include "datasets/rounded_statistics.h"
 #include "engine/text.h"
 
@@ -29,20 +28,18 @@ std::optional<DatasetMetadata> parse_site_metadata(const std::string& text) try 
   DatasetMetadata parsed;
   json.at("site").get_to(parsed.site);
   const auto shape = json.at("shape").get<std::array<int64_t, 3>>();
-  parsed.channels = shape[0];
-  parsed.height = shape[1];
-  parsed.width = shape[2];
-  json.at("points").get_to(parsed.points);
-  json.at("classes").get_to(parsed.classes);
+  parsed.sample = {.height = shape[1], .width = shape[2], .channels = shape[0]};
+  json.at("points").get_to(parsed.is_float);
+  parsed.set_classes(json.at("classes").get<ClassNames>());
   json.at("workers").get_to(parsed.workers);
   parsed.checksum = json.value("checksum", uint64_t{0});
   parsed.checksums.resize(parsed.workers.size());  // They stay 0 if the site withholds them.
   if (parsed.checksum != 0) json.at("checksums").get_to(parsed.checksums);
   check_claim("values in a sample", values_in(shape), kMaxClaimedValues);
-  check_claim("classes", static_cast<double>(parsed.classes.size()), kMaxClaimedClasses);
+  check_claim("classes", static_cast<double>(parsed.classes), kMaxClaimedClasses);
   check_claim("workers", static_cast<double>(parsed.workers.size()), kMaxClaimedWorkers);
 
-  parsed.units = SampleUnits::from_json(json.value("units", ""), parsed.channels, parsed.height, parsed.width, kSource);
+  parsed.units = SampleUnits::from_json(json.value("units", ""), shape[0], shape[1], shape[2], kSource);
   parsed.annotations = AnnotationInfo::from_json(json.value("annotations", ""), kSource);
   parsed.pixels = PixelInfo::from_json(json.value("pixels", ""), kSource);
   if (json.contains("warnings"))
@@ -60,15 +57,16 @@ std::optional<DatasetMetadata> parse_site_metadata(const std::string& text) try 
 /// Returns true if each side of the samples and their conditions is a positive 32-bit number.
 bool has_valid_shapes(const DatasetMetadata& site) {
   const auto is_side = [](int64_t side) { return side >= 1 && side <= INT32_MAX; };
-  if (!is_side(site.channels) || !is_side(site.height) || !is_side(site.width)) return false;
-  const std::optional<Shape>& conditions = site.conditions;
-  return !conditions || (is_side(conditions->channels) && is_side(conditions->height) && is_side(conditions->width));
+  const auto is_valid = [&](const Shape& shape) {
+    return is_side(shape.channels) && is_side(shape.height) && is_side(shape.width);
+  };
+  return is_valid(site.sample) && (!site.conditions || is_valid(*site.conditions));
 }
 
 /// Returns true if each worker has a checksum and a count for each class, each mixture component has one of these
 /// classes, and there are 1 to INT32_MAX samples in all.
 bool has_valid_sample_counts(const DatasetMetadata& site) {
-  const int64_t classes = std::max<int64_t>(1, std::ssize(site.classes));  // Unlabeled data count as one class.
+  const int64_t classes = std::max<int64_t>(1, site.classes);  // Unlabeled data count as one class.
   if (site.checksums.size() != site.workers.size()) return false;
   for (const AnnotationInfo::Component& component : site.annotations.components)
     if (component.label >= classes) return false;
@@ -88,7 +86,7 @@ bool has_printable_names(const DatasetMetadata& metadata) {
   const auto is_printable = [](const std::string& name) { return name.size() <= 255 && one_line(name) == name; };
   const std::string& site = metadata.site;
   const bool is_file_name = !site.empty() && site.size() <= 100 && site.find('/') == std::string::npos;
-  return is_file_name && is_printable(site) && std::ranges::all_of(metadata.classes, is_printable);
+  return is_file_name && is_printable(site) && std::ranges::all_of(metadata.class_names, is_printable);
 }
 
 }  // namespace
@@ -100,19 +98,13 @@ ClassNames class_names_of(const Dataset& data) {
 }
 
 DatasetMetadata metadata_of(const Dataset& data) {
-  DatasetMetadata metadata{.channels = data.channels(),
-                           .height = data.height(),
-                           .width = data.width(),
-                           .points = data.is_float(),
-                           .workers = {data.classes() > 0 ? data.class_counts() : std::vector{data.count()}},
-                           .checksum = data.checksum(),
-                           .checksums = {data.checksum()},
-                           .units = units_of(data),
-                           .pixels = data.pixel_info(),
-                           .annotations = site_statistics(data.annotations(), data.labels()),
-                           .warnings = warning_kinds(data.findings()),
-                           .conditions = condition_shape(data)};
-  metadata.classes = class_names_of(data);
+  DatasetMetadata metadata{data.schema()};
+  metadata.set_classes(class_names_of(data));
+  metadata.annotations = site_statistics(data.annotations(), data.labels());
+  metadata.workers = {data.classes() > 0 ? data.class_counts() : std::vector{data.count()}};
+  metadata.checksum = data.checksum();
+  metadata.checksums = {data.checksum()};
+  metadata.warnings = warning_kinds(data.findings());
   return metadata;
 }
 
@@ -122,17 +114,11 @@ void check_claim(const char* what, double count, int64_t max) {
          max, what, count);
 }
 
-std::optional<Shape> condition_shape(const Dataset& data) {
-  const Dataset* const conditions = data.conditions();
-  if (!conditions) return std::nullopt;
-  return Shape{conditions->height(), conditions->width(), conditions->channels()};
-}
-
 std::string DatasetMetadata::to_json() const {
   nlohmann::json json({{"site", site},
-                       {"shape", {channels, height, width}},
-                       {"points", points},
-                       {"classes", classes},
+                       {"shape", {sample.channels, sample.height, sample.width}},
+                       {"points", is_float},
+                       {"classes", class_names},
                        {"workers", workers}});
   if (checksum != 0) json.update({{"checksum", checksum}, {"checksums", checksums}});
   if (!units.empty()) json["units"] = units.to_json();

@@ -19,7 +19,7 @@ void check_metadata(const Site& site) {
   if (site.data.size() != metadata.workers.size())
     fail(ErrorCode::kData, "expected {} workers, got {} in the metadata of site {}; create the site with load_site()",
          site.data.size(), metadata.workers.size(), metadata.site);
-  const std::set<std::string> classes(metadata.classes.begin(), metadata.classes.end());
+  const std::set<std::string> classes(metadata.class_names.begin(), metadata.class_names.end());
   for (const Dataset& data : site.data) {
     check_compatible(metadata_of(data), data.name(), metadata, "the metadata of site " + metadata.site);
     for (const std::string& name : class_names_of(data))
@@ -67,9 +67,8 @@ Sites::Sites(std::vector<Site> sites) {
     local.insert(local.end(), site.data.begin(), site.data.end());
   }
   if (!metadata_.empty()) all_ = merge_metadata(metadata_, places);
-  local_dataset_ = local.empty()
-                       ? Dataset::placeholder("the sites", all_.channels, all_.height, all_.width, all_.points)
-                       : concatenate(local, all_);
+  local_dataset_ =
+      local.empty() ? Dataset::placeholder("the sites", all_.sample, all_.is_float) : concatenate(local, all_);
 }
 
 const std::string& Sites::site_of(int64_t worker) const {
@@ -103,8 +102,8 @@ DataSource sites_data_source(std::vector<Site> sites, const DataSource* eval_dat
   if (eval_data) {
     // The evaluation data must have the sites' sample shape, but may differ in labels, units and conditions.
     DatasetMetadata evaluation = metadata_of(eval_data->train);
-    if (evaluation.classes.empty() || common.classes.empty())
-      evaluation.classes = common.classes;  // evaluation needs no labels
+    if (evaluation.classes == 0 || common.classes == 0)
+      evaluation.set_classes(common.class_names);  // evaluation needs no labels
     evaluation.units = common.units;
     evaluation.conditions = common.conditions;
     const std::string place = fmt::format("the evaluation data {} (--set data.path= on the server disables evaluation)",
@@ -112,8 +111,8 @@ DataSource sites_data_source(std::vector<Site> sites, const DataSource* eval_dat
     check_compatible(evaluation, place, common, "site " + merged->metadata().front().site);
     source = rescale(*eval_data, common.units);
   } else {
-    source.train = Dataset::placeholder(fmt::format("{} sites", merged->metadata().size()), common.channels,
-                                        common.height, common.width, common.points);
+    source.train =
+        Dataset::placeholder(fmt::format("{} sites", merged->metadata().size()), common.sample, common.is_float);
   }
   source.sites = merged;
   return source;

@@ -43,7 +43,7 @@ class Sites {
   /// could overstate its size, so it counts with at most 1,000 samples or ten times the median site, whichever is more.
   std::vector<double> count_scales() const;
 
-  /// Returns the concatenated samples of the workers in this process, with labels that refer to all().classes.
+  /// Returns the concatenated samples of the workers in this process, with labels that refer to all().class_names.
   const Dataset& local_dataset() const { return local_dataset_; }
   /// Returns each worker's indices into local_dataset(). The shards of remote workers are empty.
   const Partition& partition() const { return partition_; }

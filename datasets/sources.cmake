@@ -11,6 +11,8 @@ set(AGON_DATASET_SOURCES
     datasets/float_samples.cpp
     datasets/held_out.cpp
     datasets/io/archive.cpp
+    datasets/io/byte_source.cpp
+    datasets/io/zip_archive.cpp
     datasets/io/csv_cell.cpp
     datasets/io/encoding.cpp
     datasets/io/named_array.cpp
@@ -35,6 +37,7 @@ set(AGON_DATASET_SOURCES
     datasets/rounded_statistics.cpp
     datasets/sample_buffer.cpp
     datasets/sample_units.cpp
+    datasets/schema.cpp
     datasets/site_differences.cpp
     datasets/site_metadata.cpp
     datasets/sites.cpp)

@@ -275,6 +275,7 @@ add_unittest(tools/masks_test.py NAME masks_test.reading ARGUMENTS ReadingTest
              LABELS hostile pip:onnx pip:onnxruntime)
 add_unittest(tools/masks_test.py ARGUMENTS all_but_reading LABELS pip:onnx pip:onnxruntime)
 add_unittest(tools/meaning_test.py)
+add_unittest(tools/doubts_test.py)
 add_unittest(tools/membership_test.py)
 add_unittest(tools/models_test.py LABELS hub)
 add_unittest(tools/networks_test.py LABELS build:layer_and_term)

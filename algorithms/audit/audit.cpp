@@ -197,8 +197,7 @@ AuditData split_training_images(const AuditData& data) {
 std::string why_no_classification(const Dataset& train) {
   // Images that have masks but no labels get the classes "background" and "foreground", which are no task of the
   // user's.
-  const GeneratorSpec labeling{.class_names = train.class_names(), .annotations = {train.annotations().mask_values}};
-  if (labeling.has_foreground_classes())
+  if (train.schema().has_foreground_classes())
     return "The classes only say what the masks hold, so no classifier was trained.";
   const std::vector<int64_t> counts = train.class_counts();
   const int64_t classes_with_images = train.classes() - std::ranges::count(counts, 0);
@@ -671,7 +670,7 @@ Audit audit_samples(std::shared_ptr<Device> device, const Dataset& samples, cons
                     const AuditOptions& options) {
   check_auditable(data.train, {samples.height(), samples.width(), samples.channels()}, samples.is_points());
   if (data.train.is_float() || samples.is_float()) {
-    const SampleUnits units = units_of(data.train);
+    const SampleUnits units = data.train.units();
     const Dataset images = quantize(rescale(samples, units));
     return audit_quantized(data, units,
                            [&](const AuditData& real) { return audit_samples(device, images, real, options); });

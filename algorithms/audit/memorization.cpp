@@ -48,7 +48,7 @@ bool has_near_copies(const std::vector<Match>& matches, int64_t one_in) {
 bool are_crowded(const RawSplit& train, std::vector<Match> left_out) {
   for (Match& match : left_out)
     if (match.ratio < kDuplicateRatio) match = {};  // A duplicate that the ratio detects does stand out.
-  const NearDuplicates near = find_near_duplicates(train, train);
+  const NearDuplicates near = find_near_duplicates(train, train, DuplicateSearch::kCentered);
   return has_near_copies(left_out, kTrainCopiesOneIn) || kTrainCopiesOneIn * near.crowded > near.examined;
 }
 
@@ -112,7 +112,7 @@ bool repeat_training_images(const Dataset& held_out, const std::vector<Match>& u
   // has_near_copies() is not used here, because distinct objects of the same design also have small distances.
   const int64_t tolerated = std::max<int64_t>(1, std::ssize(unseen) / kHeldOutCopiesOneIn);
   return count_below(unseen, kDuplicateRatio) > tolerated ||
-         find_near_duplicates(unpacked(train), unpacked(held_out)).are_many();
+         find_near_duplicates(unpacked(train), unpacked(held_out), DuplicateSearch::kCentered).are_many();
 }
 
 /// Returns the fraction of new real images that would count as copies at `threshold`. The real images in `found`

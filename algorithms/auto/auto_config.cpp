@@ -55,7 +55,7 @@ constexpr double kMaskTeacherShare = 1. / 4;
 
 /// Returns true for 8-bit images of at least 32 x 32 pixels.
 bool is_large_image(const DataShape& data) {
-  return data.value_bytes == 1 && std::min(data.sample.height, data.sample.width) >= kMinLargeSide;
+  return !data.is_float && std::min(data.sample.height, data.sample.width) >= kMinLargeSide;
 }
 
 /// Returns true if the algorithm cyclic should replace md-gan, which is the case for large images or attributes at
@@ -121,7 +121,7 @@ void warn_of_length(const Settings& settings, const DataShape& data, std::vector
   }
   // A run that --resume extends keeps the discriminator that was chosen for its first length.
   if (const double epochs = planned_epochs(settings, data);
-      epochs > kManyEpochs && data.value_bytes == 1 && !has_augmentation(settings))
+      epochs > kManyEpochs && !data.is_float && !has_augmentation(settings))
     warnings.push_back(
         fmt::format("the run has {:.0f} epochs without augmentation, and may copy its images after {}; start a new "
                     "one with the automatic discriminator, or run `agon audit` before releasing samples",
@@ -277,7 +277,7 @@ Settings auto_config(Settings settings, const DataShape& data, const Hardware& h
                         .classes = config.gan.conditional == "no" ? 0 : data.classes,
                         .tflop = config.run.tflop > 0 ? config.run.tflop : default_tflop(data),
                         .is_iid = data.workers.empty() && config.data.partition.kind == "iid",
-                        .is_float = data.value_bytes > 1,
+                        .is_float = data.is_float,
                         .has_attributes = !data.annotations.attributes.empty(),
                         .teacher_share = chooses_teacher ? teacher_share(settings, data) : 0};
   if (chooses_teacher) settings.set_integer("teacher.steps", 0);

@@ -19,7 +19,7 @@ namespace {
 
 /// Returns `count` blank samples with the shape, the classes and the annotations of `data`.
 Dataset blank_dataset(const DataShape& data, int64_t count) {
-  const bool points = data.value_bytes == sizeof(float);
+  const bool points = data.is_float;
   const auto zeros = std::make_shared<std::vector<float>>(count * data.sample.size());
   DatasetContents contents{.name = "blank data",
                            .count = count,
@@ -201,7 +201,7 @@ DataShape shrunk(DataShape data, double side) {
 std::optional<SizeChoice> largest_size(const Settings& settings, const DataShape& data) {
   using namespace auto_rules;
   const RunConfig& config = config_of(settings);
-  if (data.value_bytes > 1) return {};
+  if (data.is_float) return {};
   // Do not shrink for R3GAN, whose sufficient budget was not measured, or below the size of an initial generator, which
   // would lose its finest levels.
   double smallest = select_recipe(settings, data) == "r3gan" ? kMaxAutoSide : kMinShrunkSide;

@@ -10,20 +10,11 @@ namespace agon {
 
 DataShape shape_of(const DataSource& data) {
   const Dataset& train = data.train;
-  DataShape shape{.sample = {train.height(), train.width(), train.channels()},
-                  .classes = train.classes(),
-                  .count = train.count(),
-                  .value_bytes = train.is_float() ? 4 : 1,
-                  .class_names = train.class_names(),
-                  .labels = train.labels(),
-                  .annotations = data.sites ? data.sites->all().annotations
-                                            : AnnotationInfo::of(train.annotations(), train.labels()),
-                  .conditions = data.sites ? data.sites->all().conditions : condition_shape(train)};
+  DataShape shape{data.sites ? Schema(data.sites->all()) : train.schema(), train.count(), train.labels()};
+  shape.pixels = released_pixel_info(data);
   if (!data.sites) return shape;
   const DatasetMetadata& metadata = data.sites->all();
   const std::vector<int64_t> sizes = sizes_of(metadata.workers);
-  shape.classes = std::ssize(metadata.classes);
-  shape.class_names = metadata.classes;
   shape.count = std::accumulate(sizes.begin(), sizes.end(), int64_t{0});
   shape.workers = metadata.workers;
   shape.count_scales = data.sites->count_scales();

@@ -9,22 +9,17 @@
 
 namespace agon {
 
-/// Describes a dataset without its samples, which is enough for a dry run.
-struct DataShape {
-  Shape sample;             ///< shape of one sample
-  int64_t classes = 0;      ///< 0: unlabeled
-  int64_t count = 0;        ///< |B|, the number of training samples
-  int64_t value_bytes = 1;  ///< bytes per value: 1 for pixels, 4 for point coordinates
-  std::vector<std::string> class_names = {};
+/// Adds the numbers of samples to a dataset's schema, which is enough for a dry run.
+struct DataShape : Schema {
+  int64_t count = 0;                 ///< |B|, the number of training samples
   std::vector<int32_t> labels = {};  ///< [count]; empty: assume balanced classes
   /// Holds the sample counts [worker][class] if the data are at sites. If empty, data.partition splits the data.
   std::vector<std::vector<int64_t>> workers = {};
   std::vector<double> count_scales = {};  ///< [worker], see Sites::count_scales(); empty without sites
-  AnnotationInfo annotations = {};
-  std::optional<Shape> conditions = {};  ///< see Dataset::conditions()
 };
 
-/// Returns the shape of the training data, over all sites if there are any.
+/// Returns the shape of the training data, over all sites if there are any. Its `pixels` are
+/// released_pixel_info().
 DataShape shape_of(const DataSource& data);
 
 /// Returns the sample counts [worker][class] of the sites, or else of the split that data.partition describes.

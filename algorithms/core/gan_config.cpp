@@ -136,10 +136,9 @@ void check_generator_output(const GeneratorSpec& spec, const Shape& shape) {
 /// Error(kUsage) if teacher.steps is set but there is nothing to teach.
 std::shared_ptr<const TeacherConfig> teacher_config(const Settings& settings, const DataShape& data) {
   const RunConfig& config = config_of(settings);
-  GeneratorSpec labeled{.class_names = data.class_names, .annotations = data.annotations};
   const bool has_classes = is_conditional(settings, data.classes) && data.classes > 1;
   // Classes that are derived from the masks need not be predicted separately.
-  const SupervisedTask task{data.sample, has_classes && !labeled.has_foreground_classes() ? data.classes : 0,
+  const SupervisedTask task{data.sample, has_classes && !data.has_foreground_classes() ? data.classes : 0,
                             data.annotations.mask_channels()};
   int64_t steps = 0;
   if (config.teacher.steps.word.empty())
@@ -202,11 +201,11 @@ void check_worker_one_hot(const Network& network, int64_t workers) {
 GeneratorSpec make_generator_spec(const Settings& settings, const DataShape& data, int64_t classes, bool has_teacher,
                                   const ModelOptions& options) {
   const RunConfig::Gan& gan = config_of(settings).gan;
-  GeneratorSpec spec{.latent = gan.latent_dim, .classes = classes, .sample = data.sample};
+  GeneratorSpec spec{data};
+  spec.latent = gan.latent_dim;
   spec.condition_channels = at_most(data.sample.channels - 1, "gan.condition_channels", gan.condition_channels);
-  if (classes > 0) spec.class_names = data.class_names;
+  if (classes == 0) spec.set_classes({});
   if (classes > 0) spec.class_frequencies = class_frequencies(data);
-  spec.annotations = data.annotations;
   if (spec.annotations != AnnotationInfo() && gan.condition_channels > 0)
     fail(ErrorCode::kUsage,
          "gan.condition_channels cannot be combined with masks or attributes; pass --masks none and --attributes none");
@@ -287,9 +286,7 @@ GanConfig make_gan_config(const Settings& settings, const DataShape& data) {
   gan.links = std::make_shared<LinkSimulator>(config.sim, gan.workers, gan.seed);
   gan.is_program = algorithm_of(settings).is_program;
   if (gan.is_program) {  // A Program builds its own networks, and needs only the description of the data.
-    gan.generator = {.classes = data.classes, .sample = data.sample};
-    gan.generator.class_names = data.class_names;
-    gan.generator.annotations = data.annotations;
+    gan.generator = {data};
     return gan;
   }
   const auto model_options = [&](const char* network, uint32_t stream) {

@@ -73,7 +73,7 @@ Program::HostSamples Program::fetch_samples() {
 DataLoader Program::data_loader() {
   const GanConfig& gan = context().gan();
   return DataLoader::of_shards(world, {std::shared_ptr<void>(), &context().shards()}, gan.batch, gan.generator.classes,
-                               gan.generator.annotations.mask_channels(), "the run's data");
+                               "the run's data");
 }
 
 DataLoader Program::data_loader(int64_t label) {
@@ -89,7 +89,7 @@ DataLoader Program::data_loader(int64_t label) {
       fail(ErrorCode::kData,
            "this program reads class {} (counted from 0) on every worker, but worker {} has none of it", label, worker);
   return DataLoader::of_shards(world, std::make_shared<Shards>(context().shards().of_class(label)), gan.batch, classes,
-                               gan.generator.annotations.mask_channels(), fmt::format("class {}", label));
+                               fmt::format("class {}", label));
 }
 
 int64_t Program::iterations() const { return iterations_of(context().settings()); }

@@ -81,7 +81,7 @@ void TeacherTrainer::run_round(int64_t round) {
       context_.shards().sample(key(RandomStream::kTeacherSamples), kRoundSteps, {batch.images, batch.labels});
       if (task.mask_channels > 0) {
         batch.masks = math.temporary_like({.batch = config_.batch, .shape = config_.network->output()});
-        context_.shards().sample_masks(key(RandomStream::kTeacherSamples), kRoundSteps, batch.masks);
+        context_.shards().sample(Column::kMasks, key(RandomStream::kTeacherSamples), kRoundSteps, batch.masks);
       }
     }
     supervised_step(teachers_, task, batch, key(RandomStream::kAugmentation), round * kRoundSteps + l, config_.steps);

@@ -156,12 +156,12 @@ void Generator::prepare_attributes(const Draw& draw, std::vector<Record>& record
 }
 
 void Generator::prepare_conditions(const Draw& draw, const Shape& shape) {
-  if (!spec_.conditions)
+  if (!spec_.condition_source)
     fail(ErrorCode::kUsage,
          "the generator needs a condition of {} for each sample; use `agon sample --conditions DATA`", shape.text());
   const int64_t count = std::ssize(draw.labels);
   std::vector<float> values(count * shape.size());
-  for (int64_t i = 0; i < count; ++i) spec_.conditions(draw.indices[i], &values[i * shape.size()]);
+  for (int64_t i = 0; i < count; ++i) spec_.condition_source(draw.indices[i], &values[i * shape.size()]);
   conditions_.set(values);
 }
 

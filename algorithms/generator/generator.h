@@ -8,8 +8,6 @@
 #include <vector>
 
 #include "algorithms/generator/generator_spec.h"
-#include "datasets/pixel_info.h"
-#include "datasets/sample_units.h"
 
 namespace agon {
 
@@ -27,12 +25,10 @@ struct TrainedPart {
 
 /// Describes a trained generator apart from its weights: its network, and what sampling and saving need beyond that.
 struct SamplingSpec : GeneratorSpec {
-  SampleUnits units = {};           ///< units of the float training data; empty for images
-  PixelInfo pixels = {};            ///< what the pixels of the training images meant, such as their window
-  std::string provenance = {};      ///< JSON: its training data; empty if unknown
-  ConditionSource conditions = {};  ///< for sampling with `condition_channels`; not saved
-  int64_t iterations_done = 0;      ///< iterations completed, if the run is unfinished; otherwise 0
-  int64_t iterations_planned = 0;   ///< iterations planned, if the run is unfinished; otherwise 0
+  std::string provenance = {};            ///< JSON: its training data; empty if unknown
+  ConditionSource condition_source = {};  ///< for sampling with `condition_channels`; not saved
+  int64_t iterations_done = 0;            ///< iterations completed, if the run is unfinished; otherwise 0
+  int64_t iterations_planned = 0;         ///< iterations planned, if the run is unfinished; otherwise 0
   int64_t cut_from = 0;  ///< the iterations that were planned first, if a deadline has cut most of them; otherwise 0
   int64_t cut_to = 0;    ///< the iterations that the deadline has left
   std::optional<TrainedPart> trained_part = {};  ///< set if only a part of the data in `provenance` has reached it
@@ -123,7 +119,7 @@ class Generator {
   /// one, and otherwise scales the random latent vectors.
   void set_truncation(float psi) { truncation_ = psi; }
   /// Replaces SamplingSpec::conditions.
-  void set_conditions(ConditionSource conditions) { spec_.conditions = std::move(conditions); }
+  void set_conditions(ConditionSource conditions) { spec_.condition_source = std::move(conditions); }
   /// Fixes attributes, by index, for all further samples. The others are drawn; see AnnotationInfo::draw().
   void fix_attributes(std::map<int64_t, double> values) { fixed_attributes_ = std::move(values); }
   /// Draws all further attributes from their rounded_statistics(), as the generator of a saved file does.

@@ -116,6 +116,7 @@ SamplingSpec read_sampling_spec(const SafetensorsFile& file, int64_t chunk_value
   spec.sample.channels += spec.condition_channels - spec.generated_mask_channels();
   spec.units =
       SampleUnits::from_json(file.metadata("units"), spec.sample.channels, spec.sample.height, spec.sample.width, path);
+  spec.is_float = !spec.units.empty() || spec.sample == Shape{1, 1, 2};  // Only points in a plane are not scaled.
   return spec;
 }
 

@@ -3,15 +3,9 @@
 #include <algorithm>
 #include <cmath>
 
-#include "datasets/masks.h"
 #include "engine/nn/graph/batched_model.h"
 
 namespace agon {
-
-bool GeneratorSpec::has_foreground_classes() const {
-  return !annotations.mask_values.empty() && !class_names.empty() &&
-         std::ranges::all_of(class_names, is_foreground_class);
-}
 
 std::vector<int32_t> GeneratorSpec::learned_labels() const {
   if (classes == 0) return {0};
@@ -43,8 +37,7 @@ std::vector<int32_t> GeneratorSpec::typical_labels(int64_t count) const {
 
 std::optional<Shape> GeneratorSpec::condition() const {
   if (condition_channels > 0) return Shape{sample.height, sample.width, condition_channels};
-  if (!annotations.attributes.empty()) return Shape{1, 1, std::ssize(annotations.attributes)};
-  return std::nullopt;
+  return shape(Column::kAttributes);
 }
 
 std::vector<Network::Input> GeneratorSpec::inputs() const {

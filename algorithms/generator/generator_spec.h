@@ -6,7 +6,7 @@
 #include <string>
 #include <vector>
 
-#include "datasets/annotations.h"
+#include "datasets/schema.h"
 #include "engine/nn/graph/network.h"
 #include "engine/nn/graph/tensor.h"
 #include "engine/nn/graph/weights.h"
@@ -17,24 +17,19 @@ namespace agon {
 class BatchedModel;
 struct PassOptions;
 
-/// Describes a generator's network, its inputs and its outputs.
-struct GeneratorSpec {
+/// Describes a generator's network, its inputs and its outputs. The schema is that of its samples: `sample` includes
+/// `condition_channels` but not the mask, `classes` is 0 if it is unconditional, and the attributes are its condition.
+struct GeneratorSpec : Schema {
   /// Maps a latent vector, a label and a condition, each of which is optional, to a sample.
-  std::shared_ptr<const Network> network;
-  int64_t latent = 100;                  ///< latent dimension; 0: the condition is the only input
-  int64_t classes = 0;                   ///< 0: unconditional
-  std::vector<std::string> class_names;  ///< indexed by label
-  Shape sample;                          ///< shape of one sample, with `condition_channels` but without its mask
-  std::vector<double> label_weights;     ///< [classes], relative frequency of labels in training; empty: uniform
-  int64_t condition_channels = 0;        ///< number of last channels of `sample` that are given, and not generated
-  AnnotationInfo annotations = {};       ///< the samples' masks, and their attributes, which are the condition
-  bool has_teacher = false;              ///< a Teacher labels the samples, and makes their masks
+  std::shared_ptr<const Network> network = {};
+  int64_t latent = 100;                    ///< latent dimension; 0: the condition is the only input
+  std::vector<double> label_weights = {};  ///< [classes], relative frequency of labels in training; empty: uniform
+  int64_t condition_channels = 0;          ///< number of last channels of `sample` that are given, and not generated
+  bool has_teacher = false;                ///< a Teacher labels the samples, and makes their masks
   std::vector<double> class_frequencies = {};  ///< [classes], relative, in the training data; empty: equal or unknown
 
   /// Returns the number of last channels of the network's output that stand for the mask.
   int64_t generated_mask_channels() const { return has_teacher ? 0 : annotations.mask_channels(); }
-  /// Returns true if the classes are those that label_by_foreground() derives from masks.
-  bool has_foreground_classes() const;
   /// Returns whether the generator has seen training images of class `label`. It cannot draw the other classes.
   bool has_learned(int64_t label) const { return class_frequencies.empty() || class_frequencies[label] > 0; }
   /// Returns the labels for which has_learned() holds, in ascending order; {0} if the generator is unconditional.

@@ -26,8 +26,6 @@ constexpr int64_t kMaxModes = 1000;
 constexpr int64_t kFolds = 10;                 // for the jackknife
 constexpr int64_t kMaxQuadraticSamples = 500;  // samples in the jackknife of scores with quadratic cost
 
-Shape shape_of(const Dataset& data) { return {data.height(), data.width(), data.channels()}; }
-
 /// Returns the points at `indices` as [indices, channels].
 std::vector<float> points_of(const Dataset& data, const std::vector<int32_t>& indices) {
   std::vector<float> points;
@@ -257,20 +255,20 @@ void check_comparable(const Dataset& real, const Dataset& generated) {
     if (data.is_points()) return "points";
     return data.is_float() ? "floats" : "images";
   };
-  if (generated.is_points() != real.is_points() || shape_of(generated) != shape_of(real))
+  if (generated.is_points() != real.is_points() || generated.shape() != real.shape())
     fail(ErrorCode::kUsage, "expected {} of shape {} as in {}, got {} of shape {} in {}", kind(real),
-         shape_of(real).text(), real.name(), kind(generated), shape_of(generated).text(), generated.name());
+         real.shape().text(), real.name(), kind(generated), generated.shape().text(), generated.name());
   if (generated.count() < 2)
     fail(ErrorCode::kData, "expected at least 2 samples in {} to score, got {}", generated.name(), generated.count());
 }
 
 void check_comparable(const Dataset& real, const GeneratorSpec& generator) {
-  if (generator.sample != shape_of(real))
+  if (generator.sample != real.shape())
     fail(ErrorCode::kUsage,
          "the generator produces samples of shape {}, but those of {} have shape {}; pass the dataset that it was "
          "trained on{}",
-         generator.sample.text(), real.name(), shape_of(real).text(),
-         generator.sample.size() == shape_of(real).size() ? ", and end the generator with a reshape layer" : "");
+         generator.sample.text(), real.name(), real.shape().text(),
+         generator.sample.size() == real.shape().size() ? ", and end the generator with a reshape layer" : "");
 }
 
 FeatureExtractor open_extractor(std::shared_ptr<Device> device, const EvaluationOptions& options, const Shape& shape) {
@@ -596,7 +594,7 @@ Evaluator::Evaluator(std::shared_ptr<Device> device, const Settings& settings, c
   const bool test = data.test.has_value();
   e.real = test ? *data.test : data.train;
   e.base.split = test ? "test" : "train";
-  e.shape = shape_of(e.real);
+  e.shape = e.real.shape();
   e.train_data = data.train;
   if (e.real.count() == 0) {  // all data are at the sites
     e.base.note = "no scores: the server has no evaluation data; pass some with --data";

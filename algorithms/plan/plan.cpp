@@ -276,13 +276,13 @@ int64_t evaluation_bytes(const TrainContext& context, const DataShape& data) {
   const auto& counting = static_cast<const CountingDevice&>(*context.device());
   const int64_t before = counting.allocated_bytes();
   SamplingSpec spec{context.gan().generator};
-  spec.conditions = [](int64_t, float*) {};
+  spec.condition_source = [](int64_t, float*) {};
   Generator generator(context.device(), spec);
   generator.set(generator.recalibrate(
       {std::vector<float>(spec.network->parameters()), std::vector<float>(spec.network->state())}));
   generator.sample(std::vector<int32_t>(generator.chunk_size()), 0, RandomStream::kSampling, 0);
   std::optional<FeatureExtractor> extractor;
-  if (context.config().run.evaluate_every > 0 && data.value_bytes == 1 && !data.sample.flat()) {
+  if (context.config().run.evaluate_every > 0 && !data.is_float && !data.sample.flat()) {
     extractor.emplace(random_extractor(context.device(), data.sample));
     extractor->extract(std::vector<uint8_t>(data.sample.size()), 1);
   }
@@ -343,7 +343,7 @@ json plan_memory(const Settings& settings, const DataShape& data, const DevicePr
   memory.erase("total");
   for (const json& bytes : memory) total += bytes.get<int64_t>();
   // If a GPU has no room for the dataset, its samples are streamed from the host.
-  if (const int64_t samples = data.count * data.sample.size() * data.value_bytes;
+  if (const int64_t samples = data.count * data.sample.size() * data.value_bytes();
       device.is_gpu() && total + workspace::headroom(samples) > device.memory) {
     memory["streamed"] = samples;
     memory["data"] = memory["data"].get<int64_t>() - samples;
@@ -373,7 +373,7 @@ std::string memory_warning(const Settings& settings, const json& memory, const D
 
 json memory_json(const TrainContext& context, const DataShape& data) {
   const BatchedModel::Memory sum = context.state().memory();
-  const int64_t resident = data.count * (data.sample.size() * data.value_bytes + 8 +  // an I32 label and index
+  const int64_t resident = data.count * (data.sample.size() * data.value_bytes() + 8 +  // an I32 label and index
                                          context.gan().cached_bytes_per_sample());
   return {{"weights", sum.weights},         {"gradients", sum.gradients}, {"moments", sum.moments},
           {"activations", sum.activations}, {"data", resident},           {"total", sum.total() + resident}};

@@ -78,8 +78,15 @@ std::string dotted_key_toml(const json& table) {
 }  // namespace
 
 bool is_added_key(const std::string& key) {
-  constexpr std::array kAddedKeys{"algorithm.turn_floor", "data.encoding", "data.mask_alignment", "data.missing_masks"};
+  constexpr std::array kAddedKeys{"algorithm.turn_floor", "data.accept",        "data.encoding",
+                                  "data.mask_alignment",  "data.missing_masks", "data.split_version"};
   return std::ranges::contains(kAddedKeys, key);
+}
+
+void add_implied_data_keys(json& data) {
+  data.emplace("exact_range", true);
+  data.emplace("accept", "labels,masks,pixels,splits");
+  data.emplace("split_version", 1);
 }
 
 std::string upgrade_config(const std::string& text, const std::string& origin, ConfigUse use) {
@@ -92,9 +99,7 @@ std::string upgrade_config(const std::string& text, const std::string& origin, C
     for (const char* key : {"images", "conditions"}) table["data"].emplace(key, "");
   erase_removed_keys(table);
 
-  // A run without this key has scaled its float arrays by their exact extremes.
-  if (use != ConfigUse::kStart && table.contains("/data/window"_json_pointer))
-    table["data"].emplace("exact_range", true);
+  if (use != ConfigUse::kStart && table.contains("/data/window"_json_pointer)) add_implied_data_keys(table["data"]);
   const bool has_plugins = !stored.value("/run/plugins"_json_pointer, json()).empty();
   if (const json name = stored.value("/algorithm/name"_json_pointer, json()); name.is_string() && !has_plugins)
     algorithm_kind(name.get<std::string>());  // Throws for the run of another program.

@@ -1,6 +1,7 @@
 // Reads the settings that earlier versions of agon have written.
 #pragma once
 
+#include <nlohmann/json_fwd.hpp>
 #include <string>
 #include <vector>
 
@@ -31,5 +32,8 @@ Settings resolve_upgraded(const std::string& toml, const std::string& origin, co
 std::vector<std::string> applicable_overrides(const std::string& toml, const std::string& origin,
                                               std::vector<std::string> overrides,
                                               const std::string& origin_of_overrides);
+
+/// Adds the keys that the section [data] of a stored run lacks, with the values that read its data as the run did.
+void add_implied_data_keys(nlohmann::json& data);
 
 }  // namespace agon

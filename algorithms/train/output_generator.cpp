@@ -29,10 +29,8 @@ OutputGenerator::OutputGenerator(TrainContext& context, const Algorithm& algorit
 
 SamplingSpec OutputGenerator::spec() const {
   SamplingSpec spec{context_.gan().generator};
-  spec.units = data_.sites ? data_.sites->all().units : units_of(data_.train);
-  spec.pixels = released_pixel_info(data_);
   const Dataset& local = data_.sites ? data_.sites->local_dataset() : data_.train;
-  spec.conditions = detail::conditions_of(data_.test ? *data_.test : local, spec);
+  spec.condition_source = detail::conditions_of(data_.test ? *data_.test : local, spec);
   return spec;
 }
 

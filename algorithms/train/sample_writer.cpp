@@ -77,7 +77,7 @@ Dataset generate_floats(Generator& generator, const std::vector<int32_t>& labels
                            .class_names = spec.class_names,
                            .storage = values,
                            .annotations = std::move(annotations)};
-  set_units(contents, spec.units);
+  contents.units = spec.units;
   return Dataset(std::move(contents));
 }
 

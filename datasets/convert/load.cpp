@@ -44,7 +44,7 @@ DataSource read_source(const std::string& path_or_name, uint64_t seed, const Rea
     source = with_options(load_packed(path, options, with_test), path, options);
   } else {
     RawSource raw = read_raw(path, options);
-    source = with_test ? in_memory_with_test(raw) : in_memory(raw);
+    source = with_test ? in_memory_with_test(raw, options) : in_memory(raw);
   }
   if (options.site_column.empty() || source.train.annotations().sites.empty()) return source;
   std::vector<Site> sites;
@@ -71,6 +71,7 @@ std::optional<RawSplit> training_split(const std::string& path, const ReadOption
   const Dataset packed = read_packed(path);
   const bool changes_labels = !options.classes.empty() || options.labels == "none";
   if (packed.is_float() || changes_samples(packed, options) || changes_labels) return std::nullopt;
+  check_raw_file_flags(packed, path, options);
   check_window_allowed(packed.pixel_info(), options, path);
   ReadingReport::add(packed.name(), warnings_among(packed.findings()));
   return fs::exists(test_sibling(path)) ? unpacked(packed) : hold_out({.train = unpacked(packed)}, options).train;

@@ -1,5 +1,6 @@
 #include "datasets/convert/load_packed.h"
 
+#include <algorithm>
 #include <filesystem>
 #include <optional>
 
@@ -46,12 +47,19 @@ Dataset without_labels(const Dataset& data) {
   return Dataset(std::move(contents));
 }
 
+/// Returns true if `data` were converted with another --window than that of `options`, or with none.
+bool has_other_window(const Dataset& data, const ReadOptions& options) {
+  const PixelInfo& pixels = data.pixel_info();
+  if (!options.has_window() || (!pixels.window && options.accepted.pixels)) return false;
+  if (options.windows_each_file()) return !pixels.has_several_windows;
+  const auto is_given = [&](const Window& window) { return window == *options.fixed_window(); };
+  if (!data.units().empty()) return !std::ranges::all_of(data.units().windows, is_given);
+  return !pixels.window || !is_given(*pixels.window);
+}
+
 /// Returns the flags among `options` that `data` cannot obey, because they apply only to raw files.
 std::vector<std::string> raw_file_flags(const Dataset& data, const ReadOptions& options) {
   const auto names_source = [](const std::string& value) { return !value.empty() && value != "none"; };
-  const std::optional<Window>& window = data.pixel_info().window;
-  const bool has_other_window =
-      window && options.has_window() && (options.windows_each_file() || *options.fixed_window() != *window);
   std::vector<std::string> flags;
   for (const auto& [flag, is_given] :
        {std::pair{"--images", !options.images.empty()},
@@ -64,23 +72,9 @@ std::vector<std::string> raw_file_flags(const Dataset& data, const ReadOptions& 
         {"--mask-classes", !options.mask_classes.empty()},
         {"--mask-ignore", !options.mask_ignore.empty()},
         {"--mask-threshold", options.mask_threshold.has_value()},
-        {"--window", has_other_window}})
+        {"--window", has_other_window(data, options)}})
     if (is_given) flags.emplace_back(flag);
   return flags;
-}
-
-/// Throws Error(kUsage) if `options` have raw_file_flags() for the packed `data` at `path`. Only warns at sites, where
-/// the same options also serve other datasets, which may be raw.
-void check_raw_file_flags(const Dataset& data, const std::string& path, const ReadOptions& options) {
-  if (options.has_window() && !data.pixel_info().window)
-    log_warning("{} is already converted, so --window has no effect on it", path);
-  const std::vector<std::string> flags = raw_file_flags(data, options);
-  if (flags.empty()) return;
-  const std::string problem =
-      fmt::format("{} is already converted, so {} cannot apply to it", path, format_list(flags));
-  if (!options.data_dependent) return log_warning("{}", problem);
-  fail(ErrorCode::kUsage, "{}; remove {}, or convert the original files again", problem,
-       flags.size() > 1 ? "them" : "it");
 }
 
 /// Makes the checks of read_raw() for `data` that do not pass through it, and adds their findings.
@@ -92,7 +86,9 @@ void check_packed_as_is(Dataset& data, const std::string& path, const ReadOption
     check_for_identifiers(checked, options);
     data.add_findings(checked.findings);
   }
-  data.add_findings(class_warnings(data.class_names()));
+  Findings notes = data.findings();
+  add_class_notes(data.class_names(), notes);
+  data.add_findings(notes);
 }
 
 /// Returns a copy of `source` that read_raw() has resized, flipped and converted as `options` say.
@@ -103,10 +99,21 @@ DataSource converted_copy(const DataSource& source, const std::string& path, Rea
     return RawSource{unpacked(source.train), source.test ? std::optional(unpacked(*source.test)) : std::nullopt};
   };
   options.conditions.clear();  // The pattern has no effect here, and read_raw() would refuse it without conditions.
+  options.accepted = AcceptedDoubts::all();  // They were settled when the data were converted.
   return in_memory(read_raw({.read = read_from_memory}, path, options));
 }
 
 }  // namespace
+
+void check_raw_file_flags(const Dataset& data, const std::string& path, const ReadOptions& options) {
+  const std::vector<std::string> flags = raw_file_flags(data, options);
+  if (flags.empty()) return;
+  const std::string problem =
+      fmt::format("{} is already converted, so {} cannot apply to it", path, format_list(flags));
+  if (!options.data_dependent) return log_warning("{}", problem);
+  fail(ErrorCode::kUsage, "{}; remove {}, or convert the original files again", problem,
+       flags.size() > 1 ? "them" : "it");
+}
 
 bool changes_samples(const Dataset& data, const ReadOptions& options) {
   const bool stacks_conditions = data.conditions() && options.condition_channels > 0;
@@ -136,14 +143,14 @@ DataSource load_packed(const std::string& path, const ReadOptions& options, bool
   DataSource source{.train = read_packed(path)};
   const std::string sibling = test_sibling(path);
   if (!fs::exists(sibling)) {
-    const bool unscaled = source.train.is_float() && source.train.windows().empty();
+    const bool unscaled = source.train.is_float() && source.train.units().empty();
     if (!with_test || unscaled) return source;
     RawSource raw{.train = unpacked(source.train)};
-    return in_memory_with_test(raw);
+    return in_memory_with_test(raw, options);
   }
   check_sibling_link(sibling, path, options);
   check_not_generated(sibling, path);
-  source.test = rescale(read_packed(sibling), units_of(source.train));
+  source.test = rescale(read_packed(sibling), source.train.units());
   check_alike(source.train, path, *source.test, sibling);
   for (const std::string& difference :
        pixel_differences(source.train.pixel_info(), "the training split", source.test->pixel_info(), "its test split"))

@@ -19,4 +19,8 @@ DataSource with_options(DataSource source, const std::string& path, const ReadOp
 /// Loads a packed file and its "-test" sibling. If there is no sibling and `with_test` is set, holds out a test split.
 DataSource load_packed(const std::string& path, const ReadOptions& options, bool with_test);
 
+/// Throws Error(kUsage) if `options` have flags that apply only to raw files, and not to the packed `data` at `path`.
+/// At sites, where the same options also serve other datasets, only reports them.
+void check_raw_file_flags(const Dataset& data, const std::string& path, const ReadOptions& options);
+
 }  // namespace agon

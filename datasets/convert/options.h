@@ -29,6 +29,16 @@ enum class MaskAlignment {
   kUpright,  ///< the image as a viewer shows it
 };
 
+/// Lists the doubts that the user has checked, with --accept. Any other doubt stops the reading.
+struct AcceptedDoubts {
+  bool labels = false;
+  bool masks = false;
+  bool pixels = false;
+  bool splits = false;
+
+  static AcceptedDoubts all() { return {true, true, true, true}; }
+};
+
 /// Says which files, columns and arrays belong to a dataset, and what they mean.
 struct ListOptions {
   std::string images;                ///< a PathPattern; empty: by convention
@@ -40,7 +50,7 @@ struct ListOptions {
   std::string site_column;           ///< column that names each image's site
   std::vector<std::string> classes;  ///< names of all classes, in the order of their labels; empty: from the data
   std::string root;                  ///< folder or archive at which the paths of a table begin; empty: its own folder
-  std::string encoding;              ///< of tables that state none, as iconv names it; empty: UTF-8
+  std::string encoding;              ///< of tables and paths that state none, as iconv names it; empty: UTF-8
   bool follow_links = false;         ///< symbolic links may lead out of the dataset's folder
   bool fills_missing_masks = false;  ///< an image without a mask file is all background
   bool skip_bad = false;             ///< leave out files that cannot be read, instead of failing
@@ -53,9 +63,11 @@ struct ListOptions {
   bool has_mask_files() const { return !masks.empty() && masks != "none" && masks != "last-channel"; }
 };
 
-/// Says whether a test split is held out.
+/// Says whether a test split is held out, and which results are accepted.
 struct SplitOptions {
   std::optional<bool> hold_out;  ///< data.hold_out; empty for "auto"
+  int64_t split_version = 2;     ///< 1: the rules by which runs of agon 0.1.0 have held out images
+  AcceptedDoubts accepted = {};
 
   /// Returns whether a run holds out a test split if its data have none. Sites do so only if `hold_out` is true.
   bool holds_out() const { return hold_out.value_or(true); }

@@ -98,7 +98,8 @@ RawSource read_raw(const Reader& reader, const SourceFiles& files, const ReadOpt
     fail(ErrorCode::kData, "--classes lists classes, but {} has no labels; remove it", source.train.name);
   check_window_allowed(source.train.pixel_info, options, path);
   check_for_identifiers(source.train, options);
-  warn_about_classes(source);
+  check_classes(source);
+  stop_for_doubts(source, options);
 
   if (options.on_read)
     options.on_read(source);

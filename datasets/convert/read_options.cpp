@@ -80,6 +80,17 @@ std::vector<int32_t> parse_mask_values(const char* flag, const std::string& text
   return values;
 }
 
+/// Parses the value of --accept. Throws Error(kUsage) if it is invalid.
+AcceptedDoubts parse_accepted(const std::string& text) {
+  const std::vector<std::string> names = split_names(text);
+  if (!std::ranges::all_of(names, [](const std::string& name) {
+        return is_among(name, {"labels", "masks", "pixels", "splits"});
+      }))
+    fail(ErrorCode::kUsage, "--accept is {}, expected labels, masks, pixels or splits, with commas between them", text);
+  const auto has = [&](const char* name) { return std::ranges::contains(names, name); };
+  return {.labels = has("labels"), .masks = has("masks"), .pixels = has("pixels"), .splits = has("splits")};
+}
+
 /// Reads the keys for labels, groups, masks and attributes.
 void read_annotation_options(const Keys& keys, ReadOptions& options) {
   options.labels =
@@ -181,9 +192,9 @@ ReadOptions read_options(const Keys& keys) {
       keys.flag("data.skip_bad", false, "Whether to leave out files that cannot be decoded, instead of failing.");
   options.root = keys.text("data.root", "",
                            "Folder or archive at which the paths of a table begin; by default, the table's folder.");
-  options.encoding =
-      keys.text("data.encoding", "",
-                "Encoding of the tables that state none, such as cp1252, cp1251, gbk or cp932; by default, UTF-8.");
+  options.encoding = keys.text("data.encoding", "",
+                               "Encoding of the tables and file names that state none, such as cp1252, cp1251, gbk or "
+                               "cp932; by default, UTF-8.");
   options.follow_links =
       keys.flag("data.follow_links", false, "Whether symbolic links may lead out of the dataset's folder.");
   options.keep_burned_in_text = keys.flag(
@@ -203,6 +214,12 @@ ReadOptions read_options(const Keys& keys) {
                                "Half of each file that is the condition of the other, if files hold two images side by "
                                "side; auto stops if they seem to.");
   if (options.paired == "auto") options.paired.clear();
+  options.split_version = keys.integer("data.split_version", options.split_version, {1, 2},
+                                       "Version of the rules by which images are held out; runs of agon 0.1.0 have 1.");
+  options.accepted = parse_accepted(
+      keys.text("data.accept", "",
+                "What you have checked, so that doubts about it no longer stop the reading: labels, masks, pixels or "
+                "splits, separated by commas. The doubts are then recorded as warnings."));
   const std::string hold_out =
       keys.choice("data.hold_out", "auto", {"auto", "yes", "no"},
                   "Whether about a tenth of data without a test split is held out for scores and audits: yes, no, or "

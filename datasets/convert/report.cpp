@@ -77,4 +77,9 @@ void ReadingReport::add(const std::string& source, const Findings& findings, con
   }
 }
 
+void ReadingReport::remove(const Finding& finding) {
+  if (outermost_report)
+    std::erase_if(outermost_report->entries_, [&](const Entry& entry) { return entry.finding == finding; });
+}
+
 }  // namespace agon

@@ -20,6 +20,8 @@ class ReadingReport {
 
   /// Adds the findings and the skipped files of `source` to the outermost report. Logs them at once if there is none.
   static void add(const std::string& source, const Findings& findings, const std::vector<SkippedFile>& skipped = {});
+  /// Removes `finding` from the outermost report, because an error says the same.
+  static void remove(const Finding& finding);
 
  private:
   struct Entry {

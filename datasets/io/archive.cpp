@@ -1,5 +1,4 @@
-// Reads tar with libarchive, and gzip with zlib, which unlike libarchive verifies the stream's CRC. libarchive has no
-// random access, so zip's central directory is parsed here, and libarchive decompresses one member at a time.
+// Reads tar with libarchive, and gzip with zlib, which unlike libarchive verifies the stream's CRC.
 #include "datasets/io/archive.h"
 
 #include <archive.h>
@@ -20,15 +19,6 @@ constexpr size_t kFirstChunk = 1 << 16;
 constexpr size_t kTarBlock = 512;
 constexpr uint64_t kMaxPadding = 1 << 20;  // room for the next header, or for the trailing zeros
 
-/// Throws Error(kData) if `packed` bytes decompress to implausibly many for a dataset.
-void check_not_a_bomb(uint64_t unpacked, uint64_t packed, const std::string& path) {
-  constexpr uint64_t kAlwaysAllowed = 256 << 20, kMaxRatio = 200;
-  if (unpacked > kAlwaysAllowed && unpacked / kMaxRatio > packed)
-    fail(ErrorCode::kData,
-         "{} decompresses to more than {} times its size, like a decompression bomb; if you trust it, extract it first",
-         path, kMaxRatio);
-}
-
 ByteSource memory_source(std::span<const std::byte> bytes) {
   return {bytes.size(), [bytes](uint64_t offset, std::span<std::byte> to) {
             std::ranges::copy(bytes.subspan(offset, to.size()), to.begin());
@@ -43,23 +33,14 @@ std::string bytes_at(const ByteSource& source, uint64_t offset, uint64_t count) 
   return bytes;
 }
 
-/// Returns the little-endian number in `width` bytes at `at`. Bytes beyond the end count as zeros.
-uint64_t zip_number(std::string_view bytes, size_t at, size_t width) {
-  uint64_t number = 0;
-  for (size_t i = 0; i < width && at + i < bytes.size(); ++i)
-    number |= uint64_t{static_cast<uint8_t>(bytes[at + i])} << (8 * i);
-  return number;
-}
-
 /// Runs libarchive on a ByteSource.
 class ArchiveStream {
  public:
   enum class Filters { kNone, kCompression };
 
-  /// Starts reading `format` at `offset`, `block` bytes at a time.
-  ArchiveStream(const ByteSource& source, uint64_t offset, size_t block, int (*format)(archive*),
-                Filters filters = Filters::kNone)
-      : source_(source), position_(offset), block_(block) {
+  /// Starts reading `format`, `block` bytes at a time.
+  ArchiveStream(const ByteSource& source, size_t block, int (*format)(archive*), Filters filters = Filters::kNone)
+      : source_(source), block_(block) {
     format(get());
     if (filters == Filters::kCompression)
       for (const auto support : {archive_read_support_filter_gzip, archive_read_support_filter_bzip2,
@@ -104,7 +85,7 @@ class ArchiveStream {
   }
 
   const ByteSource& source_;
-  uint64_t position_;
+  uint64_t position_ = 0;
   size_t block_;
   std::string buffer_;
   std::unique_ptr<archive, decltype(&archive_read_free)> archive_{archive_read_new(), archive_read_free};
@@ -122,7 +103,7 @@ struct TarIndex {
 /// Lists the members of a tar archive without reading their contents. Stops at the first header that cannot be read.
 TarIndex index_tar(const ByteSource& source, const std::string& path) {
   using Type = ArchiveMember::Type;
-  ArchiveStream tar(source, 0, kTarBlock, archive_read_support_format_tar);
+  ArchiveStream tar(source, kTarBlock, archive_read_support_format_tar);
   if (source.size < kTarBlock || !tar.is_open())
     fail(ErrorCode::kData, "expected a tar archive, found no valid header at the start of {}; download it again", path);
   TarIndex index;
@@ -150,51 +131,6 @@ TarIndex index_tar(const ByteSource& source, const std::string& path) {
   return index;
 }
 
-/// Returns the central directory of a zip archive, and sets `count` to its number of entries.
-std::string zip_directory(const ByteSource& source, const std::string& path, uint64_t& count) {
-  constexpr uint64_t kEndRecord = 22, kLocator = 20, kEndRecord64 = 56, kMaxComment = 65535;
-  const uint64_t tail_size = std::min(source.size, kLocator + kEndRecord + kMaxComment);
-  const std::string tail = bytes_at(source, source.size - tail_size, tail_size);
-  const size_t end = tail_size < kEndRecord ? std::string::npos : tail.rfind("PK\5\6", tail_size - kEndRecord);
-  if (end == std::string::npos)
-    fail(ErrorCode::kData, "{} is truncated or not a zip archive: it has no central directory; download it again",
-         path);
-  // Read the "end of central directory" record (APPNOTE 4.3.16). If a Zip64 locator precedes it, the 64-bit record that
-  // the locator points to replaces its fields (4.3.14).
-  uint64_t disk = zip_number(tail, end + 4, 2);
-  uint64_t size = zip_number(tail, end + 12, 4);
-  uint64_t offset = zip_number(tail, end + 16, 4);
-  count = zip_number(tail, end + 10, 2);
-  if (end >= kLocator && tail.compare(end - kLocator, 4, "PK\6\7") == 0) {
-    const std::string record = bytes_at(source, zip_number(tail, end - kLocator + 8, 8), kEndRecord64);
-    if (!record.starts_with("PK\6\6"))
-      fail(ErrorCode::kData, "{} is corrupt: its Zip64 record is missing; download it again", path);
-    disk = zip_number(record, 16, 4);
-    count = zip_number(record, 32, 8);
-    size = zip_number(record, 40, 8);
-    offset = zip_number(record, 48, 8);
-  }
-  if (disk != 0) fail(ErrorCode::kData, "{} is one part of a split zip archive; extract the archive first", path);
-  if (offset > source.size || size > source.size - offset)
-    fail(ErrorCode::kData, "{} is corrupt: its central directory lies outside the file; download it again", path);
-  return bytes_at(source, offset, size);
-}
-
-/// Replaces the 32-bit `fields` that have overflowed by their values from an entry's `extra` data.
-void read_zip64_fields(std::string_view extra, std::initializer_list<uint64_t*> fields) {
-  for (size_t at = 0; at + 4 <= extra.size(); at += 4 + zip_number(extra, at + 2, 2)) {
-    constexpr uint64_t kZip64Id = 1;  // Each block of `extra` has a 16-bit ID, a 16-bit length, and its data.
-    if (zip_number(extra, at, 2) != kZip64Id) continue;
-    at += 4;
-    for (uint64_t* field : fields) {
-      if (*field != UINT32_MAX) continue;
-      *field = zip_number(extra, at, 8);
-      at += 8;
-    }
-    return;
-  }
-}
-
 }  // namespace
 
 bool is_zip(const ByteSource& source) {
@@ -203,70 +139,21 @@ bool is_zip(const ByteSource& source) {
 }
 
 bool is_tar(const ByteSource& source) {
-  return ArchiveStream(source, 0, kFirstChunk, archive_read_support_format_tar, ArchiveStream::Filters::kCompression)
+  return ArchiveStream(source, kFirstChunk, archive_read_support_format_tar, ArchiveStream::Filters::kCompression)
       .next();
 }
 
-std::vector<ArchiveMember> list_zip(const ByteSource& source, const std::string& path) {
-  constexpr size_t kEntry = 46;  // bytes of an entry's fixed fields, whose offsets are in APPNOTE 4.3.12
-  uint64_t count = 0;
-  uint64_t total_bytes = 0;
-  const std::string directory = zip_directory(source, path, count);
-  std::vector<ArchiveMember> members;
-  std::string_view rest = directory;
-  while (rest.starts_with("PK\1\2")) {
-    const size_t name_bytes = zip_number(rest, 28, 2);
-    const size_t extra_bytes = zip_number(rest, 30, 2);
-    const size_t comment_bytes = zip_number(rest, 32, 2);
-    if (rest.size() < kEntry + name_bytes + extra_bytes + comment_bytes) break;
-    ArchiveMember member{.name = std::string(rest.substr(kEntry, name_bytes)),
-                         .offset = zip_number(rest, 42, 4),
-                         .size = zip_number(rest, 24, 4),
-                         .crc = static_cast<uint32_t>(zip_number(rest, 16, 4)),
-                         .compressed = zip_number(rest, 10, 2) != 0,
-                         .encrypted = (zip_number(rest, 8, 2) & 1) != 0};
-    uint64_t packed = zip_number(rest, 20, 4);
-    read_zip64_fields(rest.substr(kEntry + name_bytes, extra_bytes), {&member.size, &packed, &member.offset});
-    std::ranges::replace(member.name, '\\', '/');  // some Windows programs
-    if (member.name.ends_with('/')) member.type = ArchiveMember::Type::kFolder;
-    check_not_a_bomb(member.size, std::min(packed, source.size), path + "/" + member.name);
-    total_bytes += member.size;
-    check_not_a_bomb(total_bytes, source.size, path);  // The sum is checked too, because members may overlap.
-    members.push_back(std::move(member));
-    rest.remove_prefix(kEntry + name_bytes + extra_bytes + comment_bytes);
-  }
-  if (!rest.empty() || (members.size() - count) % 65536 != 0)  // old programs let the count wrap around
-    fail(ErrorCode::kData, "{} is corrupt: expected {} entries in its central directory, found {}; download it again",
-         path, count, members.size());
-  return members;
-}
-
-void read_zip_member(const ByteSource& source, const ArchiveMember& member, std::span<std::byte> to,
-                     const std::string& path) {
-  constexpr size_t kHeader = 30;
-  if (member.encrypted) fail(ErrorCode::kData, "{} is encrypted; extract the archive with its password first", path);
-  const std::string header = bytes_at(source, member.offset, kHeader);
-  if (!header.starts_with("PK\3\4"))
-    fail(ErrorCode::kData, "{} is corrupt: its header in the archive is missing", path);
-  if (member.compressed) {
-    ArchiveStream zip(source, member.offset, std::clamp<size_t>(to.size(), 1024, kFirstChunk),
-                      archive_read_support_format_zip_streamable);
-    if (!zip.next() || archive_read_data(zip.get(), to.data(), to.size()) != std::ssize(to))
-      fail(ErrorCode::kData, "cannot decompress {}: {}", path, zip.error());
-  } else {
-    // The contents follow the local header, its file name and its extra field.
-    const uint64_t offset = member.offset + kHeader + zip_number(header, 26, 2) + zip_number(header, 28, 2);
-    if (offset > source.size || member.size > source.size - offset)
-      fail(ErrorCode::kData, "{} is truncated: it ends outside the archive", path);
-    source.read(offset, to);
-  }
-  if (to.size() == member.size && crc32_z(0, reinterpret_cast<const Bytef*>(to.data()), to.size()) != member.crc)
-    fail(ErrorCode::kData, "{} is corrupt: its CRC differs from the archive's", path);
+void check_not_a_bomb(uint64_t unpacked, uint64_t packed, const std::string& path) {
+  constexpr uint64_t kAlwaysAllowed = 256 << 20, kMaxRatio = 200;
+  if (unpacked > kAlwaysAllowed && unpacked / kMaxRatio > packed)
+    fail(ErrorCode::kData,
+         "{} decompresses to more than {} times its size, like a decompression bomb; if you trust it, extract it first",
+         path, kMaxRatio);
 }
 
 bool decompress_file(const ByteSource& source, const std::string& path,
                      const std::function<void(std::span<const std::byte>)>& take) {
-  ArchiveStream raw(source, 0, kFirstChunk, archive_read_support_format_raw, ArchiveStream::Filters::kCompression);
+  ArchiveStream raw(source, kFirstChunk, archive_read_support_format_raw, ArchiveStream::Filters::kCompression);
   const auto fail_corrupt = [&](const std::string& reason) {
     fail(ErrorCode::kData, "{} is truncated or corrupt: {}; download it again", path, reason);
   };

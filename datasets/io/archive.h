@@ -8,6 +8,7 @@
 #include <string>
 #include <vector>
 
+#include "datasets/io/byte_source.h"
 #include "engine/io/files.h"
 
 namespace agon {
@@ -47,22 +48,14 @@ struct FileBytes {
   std::shared_ptr<const void> storage;
 };
 
-/// Gives random access to bytes that need not be in memory.
-struct ByteSource {
-  uint64_t size = 0;
-  std::function<void(uint64_t offset, std::span<std::byte> to)> read;  ///< within `size`; thread-safe
-};
-
 /// Describes one member of a zip or tar archive.
 struct ArchiveMember {
   enum class Type { kFile, kFolder, kHardLink, kSymlink, kOther };
   std::string name;  ///< as stored; may be absolute or contain ".."
   Type type = Type::kFile;
   std::string target;   ///< the path that a link points to
-  uint64_t offset = 0;  ///< tar: the contents; zip: the local header
+  uint64_t offset = 0;  ///< tar: of the contents, in bytes; zip: the member's index
   uint64_t size = 0;    ///< bytes, decompressed
-  uint32_t crc = 0;     ///< zip only, as are `compressed` and `encrypted`
-  bool compressed = false;
   bool encrypted = false;
 };
 
@@ -71,13 +64,8 @@ bool is_zip(const ByteSource& source);
 /// Returns true if `source` starts like a tar archive, which may be compressed with gzip, bzip2, xz or zstd.
 bool is_tar(const ByteSource& source);
 
-/// Lists a zip archive from its central directory (PKWARE's APPNOTE 6.3, with Zip64). Throws Error(kData), naming
-/// `path`, if it is truncated, corrupt or a decompression bomb.
-std::vector<ArchiveMember> list_zip(const ByteSource& source, const std::string& path);
-/// Reads the first `to.size()` bytes of a member, and verifies its CRC if that is all of it. Thread-safe. Throws
-/// Error(kData), naming `path`, if the member is corrupt or encrypted.
-void read_zip_member(const ByteSource& source, const ArchiveMember& member, std::span<std::byte> to,
-                     const std::string& path);
+/// Throws Error(kData), naming `path`, if `packed` bytes decompress to implausibly many for a dataset.
+void check_not_a_bomb(uint64_t unpacked, uint64_t packed, const std::string& path);
 
 /// Lists an uncompressed tar archive. Throws like tar_members().
 std::vector<ArchiveMember> list_tar(const ByteSource& source, const std::string& path);

@@ -2,9 +2,11 @@
 
 #include <iconv.h>
 
+#include <algorithm>
 #include <array>
 #include <cerrno>
 
+#include "engine/text.h"
 #include "kernels/error.h"
 
 namespace agon {
@@ -29,6 +31,17 @@ ConvertedText convert_text(std::string_view text, const std::string& from, const
   }
   iconv_close(converter);
   return converted;
+}
+
+std::string decoded_name(const std::string& name, const std::string& encoding) {
+  const auto is_ascii = [](unsigned char byte) { return byte < 0x80; };
+  if (std::ranges::all_of(name, is_ascii) || is_utf8(name)) return name;
+  if (!encoding.empty())
+    if (const ConvertedText converted = convert_text(name, encoding, "UTF-8"); converted.is_complete)
+      return converted.text;
+  std::string escaped;
+  for (const unsigned char byte : name) escaped += is_ascii(byte) ? std::string(1, byte) : fmt::format("%{:02X}", byte);
+  return escaped;
 }
 
 }  // namespace agon

@@ -4,6 +4,7 @@
 #include <cmath>
 #include <numeric>
 
+#include "datasets/masks.h"
 #include "engine/distributed/batch.h"
 #include "engine/nn/graph/batched_model.h"
 #include "kernels/runtime/log.h"
@@ -56,11 +57,7 @@ std::vector<int64_t> sizes_of(const std::vector<std::vector<int64_t>>& class_cou
 
 Shards::Shards(std::shared_ptr<Device> device, const Dataset& data, const Partition& partition,
                std::vector<std::vector<int64_t>> class_counts)
-    : device_(std::move(device)),
-      data_(data),
-      sample_{data.height(), data.width(), data.channels()},
-      sizes_(sizes_of(class_counts)),
-      class_counts_(std::move(class_counts)) {
+    : device_(std::move(device)), data_(data), sizes_(sizes_of(class_counts)), class_counts_(std::move(class_counts)) {
   check_partition(data, partition, class_counts_);
   // A device that reads host memory uses the whole dataset in place. Any other gets only the samples of local shards.
   std::vector<bool> is_kept(data.count(), device_->reads_host_memory());
@@ -68,12 +65,58 @@ Shards::Shards(std::shared_ptr<Device> device, const Dataset& data, const Partit
     for (const int32_t index : shard) is_kept[index] = true;
   for (int32_t index = 0; index < data.count(); ++index)
     if (is_kept[index]) kept_.push_back(index);
-  samples_ = resident(data_, 0, sample_.channels);
+  columns_[Column::kImages] = resident(data_, data_.shape());
   labels_ = upload_rows(device_, data.labels(), 1, kept_);
   Partition renumbered = partition;
   for (std::vector<int32_t>& shard : renumbered.shards)
     for (int32_t& index : shard) index = static_cast<int32_t>(std::ranges::lower_bound(kept_, index) - kept_.begin());
   upload_indices(renumbered);
+}
+
+Shards::Shards(std::shared_ptr<Device> device, Shape sample, std::vector<std::vector<int64_t>> class_counts)
+    : device_(std::move(device)),
+      sizes_(sizes_of(class_counts)),
+      class_counts_(std::move(class_counts)),
+      columns_{{Column::kImages, {sample}}} {}
+
+void Shards::add_column(Column column, const Schema& schema) {
+  const std::optional<Shape> shape = schema.shape(column);
+  if (!shape) return;
+  if (data_.count() == 0)  // a dry run, or a server without data
+    columns_[column] = {*shape};
+  else if (column == Column::kConditions)
+    columns_[column] = resident(*data_.conditions(), *shape);
+  else if (column == Column::kMasks)
+    columns_[column] = resident(with_mask_channels(data_, schema.annotations.mask_values, /*only_masks=*/true), *shape);
+  else if (column == Column::kAttributes)
+    add_attributes(*shape, data_.annotations().attributes);
+}
+
+void Shards::add_normalized_attributes(const Schema& schema) {
+  const std::vector<AnnotationInfo::Attribute>& attributes = schema.annotations.attributes;
+  if (attributes.empty()) return;
+  std::vector<float> values = data_.annotations().attributes;
+  for (size_t i = 0; i < values.size(); ++i) values[i] = attributes[i % attributes.size()].normalize(values[i]);
+  add_attributes(*schema.shape(Column::kAttributes), values);
+}
+
+void Shards::add_attributes(const Shape& shape, const std::vector<float>& values) {
+  const auto buffer = std::make_shared<Buffer<float>>(upload_rows(device_, values, shape.channels, kept_));
+  columns_[Column::kAttributes] = {.shape = shape, .points = buffer->data(), .storage = buffer};
+}
+
+void Shards::split_off_conditions(int64_t channels) {
+  if (channels == 0) return;
+  Shape image = shape();
+  image.channels -= channels;
+  columns_[Column::kImages] = {};  // frees the old copy first
+  columns_[Column::kImages] = resident(data_, image);
+  columns_[Column::kConditions] = resident(data_, {image.height, image.width, channels}, image.channels);
+}
+
+std::optional<Shape> Shards::shape(Column column) const {
+  const auto found = columns_.find(column);
+  return found == columns_.end() ? std::nullopt : std::optional(found->second.shape);
 }
 
 Shards Shards::of_class(int64_t label) const {
@@ -82,13 +125,8 @@ Shards Shards::of_class(int64_t label) const {
     counts.emplace_back(worker_counts.size());  // all zero
     counts.back()[label] = worker_counts[label];
   }
-  Shards part(device_, sample_, std::move(counts));
-  part.condition_ = condition_;
-  part.samples_ = samples_;
-  part.conditions_ = conditions_;
-  part.masks_ = masks_;
-  part.pair_shape_ = pair_shape_;
-  part.pairs_ = pairs_;
+  Shards part(device_, shape(), std::move(counts));
+  part.columns_ = columns_;
   const std::vector<int32_t> labels = labels_.host();
   if (labels.empty()) return part;  // a dry run, or a server without data
   part.labels_ = Buffer<int32_t>(device_, std::ssize(labels));
@@ -104,15 +142,15 @@ Shards Shards::of_class(int64_t label) const {
   return part;
 }
 
-Shards::Resident Shards::resident(const Dataset& data, int64_t first_channel, int64_t channels) const {
-  const int64_t pixels = data.height() * data.width();
-  const int64_t size = channels * pixels;
-  Resident result{.shape = {sample_.height, sample_.width, channels}};
+Shards::Resident Shards::resident(const Dataset& data, const Shape& shape, int64_t first_channel) const {
+  const int64_t pixels = shape.height * shape.width;
+  const int64_t size = shape.size();
+  Resident result{.shape = shape};
   // Hands `values` to the device, after copying out the wanted samples and channels if these are not all.
   const auto to_device = [&]<class T>(const T* values) -> const T* {
     if (!values) return nullptr;
     std::shared_ptr<const void> samples(std::make_shared<Dataset>(data), values);
-    if (channels != data.channels() || std::ssize(kept_) < data.count()) {
+    if (shape.channels != data.channels() || std::ssize(kept_) < data.count()) {
       const auto part = std::make_shared<SampleBuffer>(kept_.size() * size * sizeof(T));
       T* const to = part->as<T>();
       for (size_t i = 0; i < kept_.size(); ++i)
@@ -125,30 +163,6 @@ Shards::Resident Shards::resident(const Dataset& data, int64_t first_channel, in
   result.images = to_device(data.images());
   result.points = to_device(data.floats());
   return result;
-}
-
-void Shards::split_off(int64_t channels, Resident& to) {
-  if (channels == 0) return;
-  sample_.channels -= channels;
-  samples_ = {};  // frees the old copy first
-  samples_ = resident(data_, 0, sample_.channels);
-  to = resident(data_, sample_.channels, channels);
-}
-
-void Shards::keep_pairs(const Shape& shape) {
-  pair_shape_ = shape;
-  if (data_.conditions()) pairs_ = resident(*data_.conditions(), 0, shape.channels);
-  pairs_.shape = shape;
-}
-
-void Shards::sample_pairs(const RandomKey& key, uint32_t draws, const Tensor& to) const {
-  if (to.replicas > 0) gather(pairs_, key, draws, {to, {}});
-}
-
-void Shards::set_conditions(int64_t count, const std::vector<float>& values) {
-  const auto buffer = std::make_shared<Buffer<float>>(upload_rows(device_, values, count, kept_));
-  if (count > 0) condition_ = Shape{.channels = count};
-  conditions_ = {.shape = {1, 1, count}, .points = buffer->data(), .storage = buffer};
 }
 
 void Shards::upload_indices(const Partition& partition) {
@@ -173,11 +187,6 @@ void Shards::upload_feature_indices() {
   feature_indices_.set(indices);
 }
 
-void Shards::split_off_conditions(int64_t channels) {
-  if (channels > 0) condition_ = Shape{sample_.height, sample_.width, channels};
-  split_off(channels, conditions_);
-}
-
 void Shards::cache_features(const std::shared_ptr<const Network>& backbone, int64_t replicas, Precision precision) {
   for (size_t i = 0; i < backbone->outputs().size(); ++i) feature_shapes_.push_back(backbone->output(i));
   if (indices_.size() == 0 || !device_->holds_data()) return;
@@ -194,12 +203,12 @@ void Shards::cache_features(const std::shared_ptr<const Network>& backbone, int6
   begin.set(offsets);
   Buffer<int32_t> indices(device_, count);
   indices.set(cached_);
-  const TensorBuffer chunk(device_, replicas, 1, sample_);
+  const TensorBuffer chunk(device_, replicas, 1, shape());
   BatchedModel extractor(device_, backbone, {.replicas = replicas, .precision = precision, .trains = false});
   for (int64_t first = 0; first < count; first += replicas) {
     Batch samples{chunk.view(), {}};
     samples.x.replicas = std::min(replicas, count - first);
-    ops::LoadBatch op = load(samples_, samples);
+    ops::LoadBatch op = load(columns_.at(Column::kImages), samples);
     op.indices = indices.data();
     op.begin = begin.data() + first;
     device_->run(op);
@@ -247,19 +256,18 @@ void Shards::sort_by_class(const std::vector<int64_t>& repeats) {
   upload_indices(sorted);
 }
 
-void Shards::sample_masks(const RandomKey& key, uint32_t draws, const Tensor& to) const {
-  if (to.replicas > 0) gather(masks_, key, draws, {to, {}});
+void Shards::sample(Column column, const RandomKey& key, uint32_t draws, const Tensor& to) const {
+  if (to.replicas > 0) gather(columns_.at(column), key, draws, {to, {}});
 }
 
 void Shards::sample(const RandomKey& key, uint32_t draws, const Batch& to) const {
   if (to.x.replicas == 0) return;
-  if (to.x.shape.size() != sample_.size())
+  if (to.x.shape.size() != shape().size())
     fail(ErrorCode::kData,
          "expected a batch buffer for samples of {}, got one for {} when reading dataset {}; allocate it "
          "with the dataset's sample shape",
-         sample_.text(), to.x.shape.text(), data_.name());
-  gather(samples_, key, draws, to);
-  if (to.condition) gather(conditions_, key, draws, {to.condition, {}});
+         shape().text(), to.x.shape.text(), data_.name());
+  gather(columns_.at(Column::kImages), key, draws, to);
 }
 
 ops::LoadBatch Shards::load(const Resident& from, const Batch& to) const {

@@ -1,5 +1,6 @@
 #pragma once
 
+#include <map>
 #include <memory>
 #include <optional>
 #include <vector>
@@ -20,25 +21,30 @@ std::vector<int64_t> sizes_of(const std::vector<std::vector<int64_t>>& class_cou
 /// floats in [-1, 1] when sampled. A GPU gets only the local shards, and streams them if it has no room.
 class Shards {
  public:
-  /// Uploads `data`. `partition` may have empty shards for remote workers; `class_counts` [workers][classes] covers
-  /// all. Throws Error(kData) if the three are inconsistent.
+  /// Uploads the images and labels of `data`. `partition` may have empty shards for remote workers; `class_counts`
+  /// [workers][classes] covers all. Throws Error(kData) if the three are inconsistent.
   Shards(std::shared_ptr<Device> device, const Dataset& data, const Partition& partition,
          std::vector<std::vector<int64_t>> class_counts);
   /// Creates shards without data, for dry runs.
-  Shards(std::shared_ptr<Device> device, Shape sample, std::vector<std::vector<int64_t>> class_counts)
-      : device_(std::move(device)),
-        sample_(sample),
-        sizes_(sizes_of(class_counts)),
-        class_counts_(std::move(class_counts)),
-        samples_{sample} {}
+  Shards(std::shared_ptr<Device> device, Shape sample, std::vector<std::vector<int64_t>> class_counts);
+
+  /// Uploads a further `column` of the data, if `schema` has it. The schema describes the data of all workers, because
+  /// a process may hold none.
+  void add_column(Column column, const Schema& schema);
+  /// Uploads the attributes as the built-in networks get them; see AnnotationInfo::Attribute::normalize().
+  void add_normalized_attributes(const Schema& schema);
+  /// Moves the last `channels` channels of each image to the column of the conditions. Copies the data.
+  void split_off_conditions(int64_t channels);
 
   /// Returns shards that contain only the samples of class `label`. The images are shared, not copied.
   Shards of_class(int64_t label) const;
 
-  /// Draws each worker's next batch into `to` [workers, batch, H, W, C], without replacement within an epoch. The
-  /// position in the epoch follows from the iteration and the draw number in `key`, given `draws` batches per
-  /// iteration.
+  /// Draws each worker's next images [workers, batch, H, W, C] and labels into `to`, without replacement within an
+  /// epoch. The position in the epoch follows from the iteration and the draw number in `key`, given `draws` batches
+  /// per iteration.
   void sample(const RandomKey& key, uint32_t draws, const Batch& to) const;
+  /// Overwrites `to` [workers, batch, ...] with a `column` of the batch that sample() draws with these arguments.
+  void sample(Column column, const RandomKey& key, uint32_t draws, const Tensor& to) const;
   /// Sorts every shard by class, so that the labels that sample() draws follow from class_counts() alone, and makes
   /// each sample of class y occur repeats[y] times in an epoch. Does not change size() or class_counts().
   void sort_by_class(const std::vector<int64_t>& repeats);
@@ -49,24 +55,6 @@ class Shards {
   const std::vector<Shape>& feature_shapes() const { return feature_shapes_; }
   /// Overwrites `to`, [N, b, ...] each, with the cached features of the batch that sample() draws with these arguments.
   void sample_features(const RandomKey& key, uint32_t draws, const std::vector<Tensor>& to) const;
-  /// Makes the last `channels` channels of each sample its Batch::condition. Copies the data.
-  void split_off_conditions(int64_t channels);
-  /// Moves the last `channels` channels of each sample to its mask, which only sample_masks() returns. Copies the data.
-  void split_off_masks(int64_t channels) { split_off(channels, masks_); }
-  /// Keeps the samples of `masks` for sample_masks(); it must have as many as the data.
-  void set_masks(const Dataset& masks) { masks_ = resident(masks, 0, masks.channels()); }
-  /// Overwrites `to` [N, b, H, W, channels] with the masks of the batch that sample() draws with these arguments.
-  void sample_masks(const RandomKey& key, uint32_t draws, const Tensor& to) const;
-  /// Uploads the paired images, Dataset::conditions(), for sample_pairs(). Their `shape` is passed in, because a
-  /// process without samples cannot read it from its data.
-  void keep_pairs(const Shape& shape);
-  /// Returns the shape that keep_pairs() was given, if it was called.
-  std::optional<Shape> pair_shape() const { return pair_shape_; }
-  /// Overwrites `to` [N, b, H', W', C'] with the conditions of the batch that sample() draws with these arguments.
-  void sample_pairs(const RandomKey& key, uint32_t draws, const Tensor& to) const;
-  /// Sets each sample's Batch::condition to its row of `values` [samples, count]. `values` is empty in a process
-  /// without samples.
-  void set_conditions(int64_t count, const std::vector<float>& values);
 
   /// Returns the number of samples m_n of a worker.
   int64_t size(int64_t worker) const { return sizes_[worker]; }
@@ -78,10 +66,10 @@ class Shards {
   /// fraction m_n / |B| of their samples (FeGAN's score; Guirguis et al. 2020).
   double divergence(int64_t worker, const std::vector<int64_t>& workers) const;
 
-  /// Returns the shape of one sample.
-  Shape shape() const { return sample_; }
-  /// Returns the shape of one sample's Batch::condition, if it has one.
-  std::optional<Shape> condition() const { return condition_; }
+  /// Returns the shape of one image.
+  Shape shape() const { return columns_.at(Column::kImages).shape; }
+  /// Returns the shape of one sample's `column`, or nullopt if it was not added.
+  std::optional<Shape> shape(Column column) const;
 
  private:
   /// Holds some channels of all samples, where the device can read them.
@@ -91,9 +79,10 @@ class Shards {
     const float* points = nullptr;
     std::shared_ptr<const void> storage = {};  // owns one of the two
   };
-  /// Makes `channels` channels of the local samples of `data`, from `first_channel` on, readable by the device.
-  Resident resident(const Dataset& data, int64_t first_channel, int64_t channels) const;
-  void split_off(int64_t channels, Resident& to);
+  /// Makes `shape.channels` channels of the local samples of `data`, from `first_channel` on, readable by the device.
+  Resident resident(const Dataset& data, const Shape& shape, int64_t first_channel = 0) const;
+  /// Uploads `values` [samples, attributes] as the column of the attributes.
+  void add_attributes(const Shape& shape, const std::vector<float>& values);
   /// Uploads the concatenated shards to indices_, and the offset of each shard to begin_.
   void upload_indices(const Partition& partition);
   void upload_feature_indices();
@@ -103,14 +92,12 @@ class Shards {
 
   std::shared_ptr<Device> device_;
   Dataset data_;
-  Shape sample_;
-  std::optional<Shape> condition_, pair_shape_;
   std::vector<Shape> feature_shapes_;
   std::vector<int64_t> sizes_;
   std::vector<std::vector<int64_t>> class_counts_;  // [workers][classes]
   // Sorted indices of the samples of data_ that are on the device. indices_ holds positions in this list.
   std::vector<int32_t> kept_;
-  Resident samples_, conditions_, masks_, pairs_;
+  std::map<Column, Resident> columns_;
   Buffer<int32_t> labels_, indices_;
   Buffer<int64_t> begin_;
   std::vector<int32_t> cached_;          // the samples that have features, ascending

@@ -3,8 +3,7 @@
 namespace agon {
 
 Batch Batch::rows(int64_t begin, int64_t count) const {
-  return {x.rows(begin, count), y ? y.rows(begin, count) : Labels{},
-          condition ? condition.rows(begin, count) : Tensor{}};
+  return {x.rows(begin, count), y ? y.rows(begin, count) : Labels{}};
 }
 
 Batch Batch::as_replicas(int64_t replicas) const {
@@ -13,7 +12,6 @@ Batch Batch::as_replicas(int64_t replicas) const {
   batch.x.batch = batch.y.batch = x.batch / replicas;
   batch.x.stride = batch.x.batch * x.row_size();
   batch.y.stride = batch.y.batch;
-  if (condition) batch.condition = Batch{condition, {}}.as_replicas(replicas).x;
   return batch;
 }
 
@@ -22,15 +20,12 @@ Batch Batch::replicas(int64_t first, int64_t count) const {
   batch.x.replicas = batch.y.replicas = count;
   if (x) batch.x.data = replica_rows(x).slice(first, count).data;
   if (y) batch.y.data += first * y.stride;
-  if (condition) batch.condition = Batch{condition, {}}.replicas(first, count).x;
   return batch;
 }
 
-BatchBuffer::BatchBuffer(std::shared_ptr<Device> device, int64_t replicas, int64_t batch, Shape shape, bool labeled,
-                         std::optional<Shape> condition)
+BatchBuffer::BatchBuffer(std::shared_ptr<Device> device, int64_t replicas, int64_t batch, Shape shape, bool labeled)
     : x_(device, replicas, batch, shape) {
   if (labeled) y_ = LabelBuffer(device, replicas, batch);
-  if (condition) condition_ = TensorBuffer(std::move(device), replicas, batch, *condition);
 }
 
 }  // namespace agon

@@ -2,7 +2,6 @@
 
 #include <cstdint>
 #include <memory>
-#include <optional>
 
 #include "engine/nn/graph/tensor.h"
 
@@ -10,9 +9,8 @@ namespace agon {
 
 /// Refers to samples and their class labels in device memory. Does not own the memory.
 struct Batch {
-  Tensor x;               ///< [replicas, batch, ...]
-  Labels y;               ///< [replicas, batch]; null for unlabeled samples
-  Tensor condition = {};  ///< [replicas, batch, ...]; null unless the samples are conditioned on a tensor
+  Tensor x;  ///< [replicas, batch, ...]
+  Labels y;  ///< [replicas, batch]; null for unlabeled samples
 
   /// Returns a view of samples [begin, begin + count) of every replica.
   Batch rows(int64_t begin, int64_t count) const;
@@ -27,20 +25,17 @@ class BatchBuffer {
  public:
   /// Creates an empty buffer.
   BatchBuffer() = default;
-  /// Allocates samples [replicas, batch, shape]. Also allocates labels [replicas, batch] if `labeled` is true, and
-  /// conditions [replicas, batch, *condition] if that shape is given.
-  BatchBuffer(std::shared_ptr<Device> device, int64_t replicas, int64_t batch, Shape shape, bool labeled,
-              std::optional<Shape> condition = {});
+  /// Allocates samples [replicas, batch, shape]. Also allocates labels [replicas, batch] if `labeled` is true.
+  BatchBuffer(std::shared_ptr<Device> device, int64_t replicas, int64_t batch, Shape shape, bool labeled);
 
   /// Returns a view of all replicas.
-  Batch view() const { return {x_.view(), y_.view(), condition_.view()}; }
+  Batch view() const { return {x_.view(), y_.view()}; }
   /// Returns a view of the first `replicas` replicas.
   Batch view(int64_t replicas) const { return view().replicas(0, replicas); }
 
  private:
   TensorBuffer x_;
   LabelBuffer y_;
-  TensorBuffer condition_;
 };
 
 }  // namespace agon

@@ -52,14 +52,6 @@ void TemporaryFile::write(std::span<const std::byte> bytes) {
       fail_to_store(errno);
 }
 
-void TemporaryFile::read(uint64_t offset, std::span<std::byte> to) const {
-  for (size_t done = 0; done < to.size();)
-    if (const ssize_t count = pread(file_, &to[done], to.size() - done, static_cast<off_t>(offset + done)); count > 0)
-      done += count;
-    else if (count == 0 || errno != EINTR)
-      fail_to_store(count == 0 ? EIO : errno);
-}
-
 std::shared_ptr<uint8_t> TemporaryFile::map(size_t size) {
   // Reserve the disk blocks now, or a full disk would end the process with SIGBUS later. Check the free space first,
   // because a failing posix_fallocate() can fill the disk.

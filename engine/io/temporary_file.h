@@ -23,8 +23,6 @@ class TemporaryFile {
 
   /// Appends `bytes`.
   void write(std::span<const std::byte> bytes);
-  /// Reads to.size() bytes that were written, from `offset` on. Thread-safe.
-  void read(uint64_t offset, std::span<std::byte> to) const;
   /// Extends the file with zeros to `size` > 0 bytes, and maps it for writing. The memory outlives this object.
   std::shared_ptr<uint8_t> map(size_t size);
   /// Returns the file descriptor.

@@ -89,6 +89,26 @@ Dataset labeled(std::vector<std::string> names) {
                   .class_names = std::move(names)});
 }
 
+TEST(Schema, GivesTheShapeOfEachColumn) {
+  DatasetContents contents = labeled({"flu", "healthy"}).contents();
+  for (const Column column : kAnnotationColumns) EXPECT_EQ(Dataset(contents).schema().shape(column), std::nullopt);
+  contents.annotations = {.masks = std::make_shared<SampleBuffer>(3),
+                          .mask_values = {0, 1, 4},
+                          .attributes = {20, 30, 40},
+                          .attribute_names = {"age"}};
+  static const uint8_t kConditions[3 * 24] = {};
+  contents.conditions = std::make_shared<Dataset>(
+      DatasetContents{.count = 3, .channels = 3, .height = 2, .width = 4, .images = kConditions});
+  const Dataset data(contents);
+  for (const Schema& schema : {data.schema(), unpacked(data).schema()}) {
+    EXPECT_EQ(schema.shape(Column::kImages), (Shape{1, 1, 1}));
+    EXPECT_EQ(schema.shape(Column::kConditions), (Shape{2, 4, 3}));
+    EXPECT_EQ(schema.shape(Column::kMasks), (Shape{1, 1, 2}));
+    EXPECT_EQ(schema.shape(Column::kAttributes), (Shape{1, 1, 1}));
+    EXPECT_EQ(schema.classes, 2);
+  }
+}
+
 TEST(Dataset, FindsItsClassesByName) {
   EXPECT_EQ(labeled({"flu", "healthy"}).label_mapping({"healthy", "flu"}, 2), (std::vector<int32_t>{1, 0}));
   EXPECT_EQ(labeled({"flu", "healthy"}).label_mapping({}, 2), (std::vector<int32_t>{0, 1}));

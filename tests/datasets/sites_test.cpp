@@ -107,7 +107,7 @@ TEST(Sites, MatchClassesByName) {
   };
   const Site a = site("a", {"normal", "covid"}), b = site("b", {"pneumonia", "normal"});
   const Sites both({b, a});
-  EXPECT_EQ(both.all().classes, (std::vector<std::string>{"covid", "normal", "pneumonia"}));
+  EXPECT_EQ(both.all().class_names, (std::vector<std::string>{"covid", "normal", "pneumonia"}));
   EXPECT_EQ(both.all().workers, (std::vector<std::vector<int64_t>>{{1, 2, 0}, {0, 1, 2}}));
   EXPECT_EQ(both.local_dataset().labels(), (std::vector<int32_t>{1, 1, 0, 2, 2, 1}));
   EXPECT_NE(Sites({a, site("b", {"asthma", "normal"})}).all().checksum, both.all().checksum);
@@ -116,7 +116,8 @@ TEST(Sites, MatchClassesByName) {
   EXPECT_EQ(at_b.all().to_json(), both.all().to_json());
   EXPECT_EQ(at_b.local_dataset().labels(), (std::vector<int32_t>{2, 2, 1}));
   EXPECT_EQ(at_b.local_dataset().images(), pixels) << "not copied";
-  EXPECT_EQ(Sites({a, site("b", {"normal", "covid"})}).all().classes, a.metadata.classes) << "a common order stays";
+  EXPECT_EQ(Sites({a, site("b", {"normal", "covid"})}).all().class_names, a.metadata.class_names)
+      << "a common order stays";
 }
 
 TEST(Sites, RejectIncompatibleData) {
@@ -180,14 +181,8 @@ TEST(Sites, NeedNoDataAtTheServer) {
 /// A site that claims two billion samples must not postpone the first round, outweigh the others or end the run.
 TEST(Sites, CountWithAtMostTenTimesTheMedian) {
   const auto site = [](const char* name, int64_t count) {
-    return Site{{.site = name,
-                 .channels = 2,
-                 .height = 1,
-                 .width = 1,
-                 .points = true,
-                 .classes = {"a", "b"},
-                 .workers = {{count / 2, count / 2}},
-                 .checksums = {0}}};
+    const Schema points{.sample = {1, 1, 2}, .classes = 2, .class_names = {"a", "b"}, .is_float = true};
+    return Site{{points, name, {{count / 2, count / 2}}, /*checksum=*/0, {0}}};
   };
   const DataShape data =
       shape_of(sites_data_source({site("a", 200), site("b", 400), site("c", 2'000'000'000)}, nullptr));
@@ -248,10 +243,10 @@ TEST(Sites, RejectForgedManifests) {
       });
     };
   };
-  const auto shrink = [](DatasetMetadata& site) { site.channels = 1; };
-  const auto swap_classes = [](DatasetMetadata& site) { std::swap(site.classes[0], site.classes[1]); };
+  const auto shrink = [](DatasetMetadata& site) { site.sample.channels = 1; };
+  const auto swap_classes = [](DatasetMetadata& site) { std::swap(site.class_names[0], site.class_names[1]); };
   const auto drop_labels = [](DatasetMetadata& site) {
-    site.classes.clear();
+    site.set_classes({});
     for (std::vector<int64_t>& counts : site.workers) counts = {300};
   };
   const auto add_worker = [](DatasetMetadata& site) {
@@ -262,7 +257,7 @@ TEST(Sites, RejectForgedManifests) {
   EXPECT_NO_THROW(join(honest.dump())());
   expect_refused({
       {"shape", with_entries({0, 1}, shrink), "expected shape = [2,1,1], got [1,1,1]"},
-      {"dtype", with_entries({0, 1}, [](DatasetMetadata& site) { site.points = false; }),
+      {"dtype", with_entries({0, 1}, [](DatasetMetadata& site) { site.is_float = false; }),
        "expected points = true, got false"},
       {"count", with_entries({1}, [](DatasetMetadata& site) { site.workers[0][0] += 1000000; }), "expected workers ="},
       {"extra worker", with_entries({1}, add_worker), "manifest for site b"},
@@ -338,7 +333,7 @@ TEST(Sites, CheckSizesBeforeIndexingData) {
   };
   const auto site = [&](int64_t side, Counts counts) {
     const DatasetMetadata metadata{
-        .site = "a", .channels = 1, .height = side, .width = side, .classes = {"cat", "dog"}, .workers = counts};
+        {.sample = {side, side, 1}, .classes = 2, .class_names = {"cat", "dog"}}, "a", counts};
     sites_data_source({Site{metadata, {data}}}, nullptr);
   };
   const BatchBuffer small(device, 1, 2, {2, 2, 1}, /*labeled=*/true);

@@ -42,6 +42,7 @@ USERS_OF_OPTIONS = """
 UNUSED_OPTIONS = {
     "run.plugins": "A run writes this record for itself.",
     "run.rescheduled": "A run writes this record for itself.",
+    "data.split_version": "A run records in it the rules of its held-out split.",
     "run.device": "--device sets it.",
     "world.ranks": "agon serve records in it which site runs each worker.",
     "generator.epsilon": "It is a basic argument of Adam, which comparisons with PyTorch and between devices must raise.",

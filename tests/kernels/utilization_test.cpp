@@ -230,7 +230,7 @@ INSTANTIATE_TEST_SUITE_P(Auto, Utilization, testing::ValuesIn(kWorkloads), testi
 TEST(ColorDefault, KeepsItsNumberOfOperations) {
   if (const std::string reason = model_problem(kDefaultBackbone); !reason.empty())
     GTEST_SKIP() << "needs the model hub: " << reason;
-  const DataShape data{.sample = {64, 64, 3}, .classes = 10, .count = 8'000};
+  const DataShape data{{{64, 64, 3}, 10}, 8'000};
   const auto device = std::make_shared<CountingDevice>();
   Settings settings = auto_config(training::settings_of(preset("auto").toml, {}), data);
   TrainContext context(settings, data_of({"", data.sample, data.count}), local_communicator(), device);
@@ -249,7 +249,7 @@ TEST(ColorDefault, KeepsItsNumberOfOperations) {
 }
 
 TEST_F(EmulatedGpu, TheDefaultBudgetIsInMinutesUnlessResultsMustBeDeterministic) {
-  const DataShape data{.sample = {28, 28, 1}, .classes = 10, .count = 60'000};
+  const DataShape data{{{28, 28, 1}, 10}, 60'000};
   const auto resolve = [&] { return complete_settings(open_settings({}), data, *local_communicator()); };
   const Settings settings = resolve();
   EXPECT_EQ(settings.number("run.minutes"), 3);
@@ -290,7 +290,7 @@ TEST_F(EmulatedGpu, R3ganFitsBesideItsDataThroughTheBurnIn) {
   control().memory = size_t{15} << 30;
   setenv("AGON_CUDA_ALGO", "cudnn", 1);
   const DataSource data = data_of({"", {256, 256, 3}, 2'000});
-  const DataShape shape{.sample = {256, 256, 3}, .classes = 10, .count = 20'000};
+  const DataShape shape{{{256, 256, 3}, 10}, 20'000};
   const Settings settings =
       complete_settings(open_settings({"run.tflop=1e7", "run.recipe=r3gan", "gan.burn_in=512", "teacher.steps=0"}),
                         shape, *local_communicator());
@@ -333,7 +333,7 @@ TEST_F(EmulatedGpu, TheDataStayOnTheGpuIfThePlanHasRoom) {
 TEST_F(EmulatedGpu, ThePlanNamesWhatToChangeIfTheMemoryDoesNotSuffice) {
   const DeviceProperties t4{40, 75, int64_t{15} << 30};
   const auto warning = [&](int64_t count, const std::vector<std::string>& overrides) {
-    const DataShape data{.sample = {256, 256, 3}, .count = count};
+    const DataShape data{{{256, 256, 3}, 0}, count};
     const Settings settings = auto_config(open_settings(overrides), data);
     return memory_warning(settings, plan_memory(settings, data, t4), t4);
   };

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import numpy as np
 
-DTYPES = {"U8": "u1", "I32": "<i4", "F32": "<f4"}
+DTYPES = {"U8": "u1", "I32": "<i4", "I64": "<i8", "F32": "<f4"}
 
 
 def read_packed(path):

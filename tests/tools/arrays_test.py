@@ -19,29 +19,20 @@ import zipfile
 ROOT = os.path.abspath(os.path.join(os.path.dirname(__file__), "../.."))
 sys.dont_write_bytecode = True
 sys.path.insert(0, os.path.join(ROOT, "tools", "dev", "lib"))
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[1] / "support"))
 import interpreter  # noqa: E402
 
 MODULES = ("numpy", "h5py") if interpreter.with_modules("numpy", "h5py") else ("numpy",)
 interpreter.require_or_skip(*MODULES)
 import numpy as np  # noqa: E402
+from packed_file import DTYPES, read_packed  # noqa: E402
 
 BUILD = pathlib.Path(sys.argv.pop(1)).resolve()
 RANDOM = np.random.default_rng(0)
-DTYPES = {"U8": "u1", "I32": "<i4", "I64": "<i8", "F32": "<f4"}
 
 
 def pixels(*shape):
     return RANDOM.integers(0, 256, shape, np.uint8)
-
-
-def load_safetensors(path):
-    data = pathlib.Path(path).read_bytes()
-    end = 8 + struct.unpack("<Q", data[:8])[0]
-    header = json.loads(data[8:end])
-    found = header.pop("__metadata__")
-    for name, tensor in header.items():
-        found[name] = np.frombuffer(data[end:][slice(*tensor["data_offsets"])], DTYPES[tensor["dtype"]]).reshape(tensor["shape"])
-    return found
 
 
 def save_safetensors(path, **arrays):
@@ -78,7 +69,7 @@ class Case(unittest.TestCase):
         for old in pathlib.Path().glob("out*.safetensors"):
             old.unlink()
         self.agon(f"data convert {source} out.safetensors")
-        return load_safetensors("out.safetensors")
+        return read_packed("out.safetensors")
 
     def check(self, source, images, labels=None, names=None):
         found = self.read(source)
@@ -142,7 +133,7 @@ class Reading(Case):
             np.save(f"files/{name}.npy", array)
         for source in ("keras.npz", "files", "files/x_train.npy", "med.npz"):
             notes = self.check(source, x[:, None], y.tolist())
-            np.testing.assert_array_equal(load_safetensors("out-test.safetensors")["images"], test[:, None])
+            np.testing.assert_array_equal(read_packed("out-test.safetensors")["images"], test[:, None])
         self.assertRegex(notes, "Not used: .*val_images.*val_labels")
         save_safetensors("as-is.safetensors", images=x, labels=y[:, None])
         self.check("as-is.safetensors", x[:, None], y.tolist())
@@ -157,7 +148,7 @@ class Reading(Case):
         np.savez("x.npz", images=x, labels=[[1, 1], [0, 1], [1, 0]], grade=[2, 1, 1])
         np.save("other.npy", [0, 0, 1])
         self.assertRegex(self.check("x.npz", x, None), "The attributes are ..labels")
-        np.testing.assert_array_equal(load_safetensors("out.safetensors")["attributes"], [[1, 1], [0, 1], [1, 0]])
+        np.testing.assert_array_equal(read_packed("out.safetensors")["attributes"], [[1, 1], [0, 1], [1, 0]])
         self.refused("x.npz --labels grad", "grade")
         for option, labels in [("labels:1", [1, 1, 0]), ("grade", [1, 0, 0]), ("other.npy", [0, 0, 1]), ("none", None)]:
             self.check(f"x.npz --labels {option}", x, labels)
@@ -303,7 +294,7 @@ class Training(Case):
             np.save(f"sites/{name}.npy", RANDOM.normal(5, 1, (30, 2, 4, 4)))
         self.assertIn("--window", self.agon(f"{self.TRAIN} 2 --out run --set data.sites=sites --set data.path=", code=3))
         self.agon(f"{self.TRAIN} 2 --out run --set data.sites=sites --set data.path= --window 0:10")
-        self.assertEqual(json.loads(load_safetensors("run/generator.safetensors")["units"]), {"shape": [2, 4, 4], "windows": [[0, 10]] * 2})
+        self.assertEqual(json.loads(read_packed("run/generator.safetensors")["units"]), {"shape": [2, 4, 4], "windows": [[0, 10]] * 2})
         os.mkdir("packed")
         for name, window in {"a": "0:10", "b": "0:9"}.items():
             self.agon(f"data convert sites/{name}.npy packed/{name}.safetensors --window {window}")
@@ -316,7 +307,7 @@ class Training(Case):
         for out in ("s.safetensors", "s.npz", "s/", "s.npy"):
             self.agon(f"sample run --count 12 --labels cycle --out {out}")
             labels = (None, None) if out == "s.npy" else ([0, 1] * 6, ["zebra", "äffchen"])
-            self.check(f"{out} --channels 1", load_safetensors("s.safetensors")["images"], *labels)
+            self.check(f"{out} --channels 1", read_packed("s.safetensors")["images"], *labels)
             scores.add(json.loads(self.agon(f"eval {out} --data data.npz --extractor random --json").splitlines()[0])["fd"])
         self.assertEqual(len(scores), 1)
         self.assertEqual(np.load("s.npz")["class_names"].tolist(), ["zebra", "äffchen"])

@@ -163,7 +163,9 @@ void expect_message(const Outcome& outcome, int code, const std::string& words) 
   EXPECT_EQ(outcome.code, code) << outcome.err;
   const bool warns = outcome.err.find("too few for reliable scores") != std::string::npos;  // the tests' data are tiny
   const bool names_layout = outcome.err.find(": Layout: ") != std::string::npos;
-  EXPECT_EQ(std::count(outcome.err.begin(), outcome.err.end(), '\n'), 1 + warns + names_layout) << outcome.err;
+  const bool notes_names = outcome.err.contains("are percent-encoded");  // see put_images()
+  EXPECT_EQ(std::count(outcome.err.begin(), outcome.err.end(), '\n'), 1 + warns + names_layout + notes_names)
+      << outcome.err;
   EXPECT_NE(outcome.err.find(words), std::string::npos) << outcome.err;
 }
 

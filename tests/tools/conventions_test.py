@@ -8,7 +8,6 @@ import json
 import os
 import pathlib
 import random
-import struct
 import subprocess
 import sys
 import tempfile
@@ -16,6 +15,7 @@ import unittest
 
 sys.dont_write_bytecode = True
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[2] / "tools/dev/lib"))
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[1] / "support"))
 import interpreter  # noqa: E402
 
 os.environ.update(HF_HUB_OFFLINE="1", HF_DATASETS_DISABLE_PROGRESS_BARS="1")
@@ -23,6 +23,7 @@ interpreter.require_or_skip("PIL", "torchvision", "datasets")
 import datasets  # noqa: E402
 import numpy as np  # noqa: E402
 import torchvision  # noqa: E402
+from packed_file import read_packed  # noqa: E402
 from PIL import Image  # noqa: E402
 
 AGON = os.path.abspath(os.path.join(sys.argv.pop(1), "bin", "agon"))
@@ -46,12 +47,10 @@ def packed(path):
     """Returns the class of each image of a packed file, by its number."""
     if not path.exists():
         return {}
-    data = path.read_bytes()
-    start = 8 + struct.unpack_from("<Q", data)[0]
-    header = json.loads(data[8:start])
-    images, labels = (data[start:][slice(*header.get(name, {}).get("data_offsets", (0, 0)))] for name in ("images", "labels"))
-    names = json.loads(header["__metadata__"].get("class_names", "[]"))
-    return dict(zip(images[::64], [names[label] for label, in struct.iter_unpack("<i", labels)] or [None] * len(images)))
+    found = read_packed(path)
+    names = json.loads(found.get("class_names", "[]"))
+    numbers = found["images"][:, 0, 0, 0].tolist()
+    return dict(zip(numbers, [names[label] for label in found.get("labels", [])] or [None] * len(numbers)))
 
 
 class Conventions(unittest.TestCase):

@@ -461,7 +461,7 @@ void add_networks(const std::string& name, std::vector<ExportCase>& generators,
   const Shape sample =
       Network("generator", {1, 1, latent}, parse_layers(layer_list(settings, "generator"), "generator", 1 + classes))
           .output();
-  const GanConfig gan = make_gan_config(settings, {sample, classes});
+  const GanConfig gan = make_gan_config(settings, {{sample, classes}});
   const std::string short_name = std::filesystem::path(name).stem();
   generators.push_back({short_name + "-generator", gan.generator.network->layer_list(), classes, latent});
   const auto replaced = [](const std::string& text, const char* what, const std::string& by) {

@@ -6,7 +6,6 @@
 import json
 import os
 import pathlib
-import struct
 import subprocess
 import sys
 import tempfile
@@ -15,10 +14,12 @@ import unittest
 ROOT = os.path.abspath(os.path.join(os.path.dirname(__file__), "../.."))
 sys.dont_write_bytecode = True
 sys.path.insert(0, os.path.join(ROOT, "tools", "dev", "lib"))
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[1] / "support"))
 import interpreter  # noqa: E402
 
 interpreter.require_or_skip("PIL", "numpy")
 import numpy as np  # noqa: E402
+from packed_file import read_packed  # noqa: E402
 from PIL import Image, ImageOps  # noqa: E402
 
 AGON = os.path.abspath(os.path.join(sys.argv.pop(1), "bin", "agon"))
@@ -32,12 +33,8 @@ def put(path, values):
 
 def packed(path):
     """Returns the images [N, H, W, C] and the metadata of a packed file."""
-    data = pathlib.Path(path).read_bytes()
-    start = 8 + struct.unpack_from("<Q", data)[0]
-    header = json.loads(data[8:start])
-    begin, end = header["images"]["data_offsets"]
-    images = np.frombuffer(data[start + begin:start + end], np.uint8).reshape(header["images"]["shape"])
-    return images.transpose(0, 2, 3, 1), header["__metadata__"]
+    found = read_packed(path)
+    return found.pop("images").transpose(0, 2, 3, 1), found
 
 
 class ImageDatasetTest(unittest.TestCase):
@@ -164,7 +161,7 @@ class ImageDatasetTest(unittest.TestCase):
             np.testing.assert_allclose(self.convert(name)[0, ..., 0], np.clip((values - float(low)) / (high - low), 0, 1) * 255, atol=0.501)
             for text in self.log, self.agon("data info out.safetensors"):
                 self.assertIn(f"window {low}:{high}", text)
-        np.testing.assert_allclose(self.convert("ct --window 32000:32255")[0, ..., 0], np.clip(values - 32000., 0, 255))
+        np.testing.assert_allclose(self.convert("ct --window 32000:32255 --accept pixels")[0, ..., 0], np.clip(values - 32000., 0, 255))
         full = (ramp * 65535).astype(np.uint16)
         put("full/0.png", full)
         np.testing.assert_array_equal(self.convert("full")[0, ..., 0], np.round(full / 257))
@@ -269,7 +266,7 @@ class ImageDatasetTest(unittest.TestCase):
         self.assertEqual(self.notes, "")
         alpha = images[..., 3:] / 255
         np.testing.assert_allclose(self.convert("in"), images[..., :3] * alpha + 255 * (1 - alpha), atol=0.501)
-        self.assertIn("warning: in: Transparent pixels were composited on white", self.log)
+        self.assertIn("agon: in: Transparent pixels were composited on white", self.log)
         self.convert("in --channels 3")
         self.assertRegex(self.log, "agon: in: Transparent pixels were composited")
         self.convert("opaque")

@@ -349,7 +349,7 @@ class Patterns(Case):
             photo(f"d/obj{i // 10}__{i % 10}.png", i)
             photo(f"e/object_{i}.png", i)
             photo(f"f/{2007 + i // 10}_{i:06}.png", i)
-        self.read("d", "seem to number classes", "--images 'obj{class:d}_*'")
+        self.refuse("d", "seem to number classes", "--images 'obj{class:d}_*'")
         advised = "d --images 'obj{class:d}_*'"
         self.assertEqual(sorted(set(self.read(advised)[0]["names"])), list("0123"))
         for source in advised, "d --labels none", "e", "f":
@@ -597,7 +597,7 @@ class Doubts(Case):
                 new(f"sites/{site}/{name}").write_text("id,label,patient\n" + "".join(f"{i},a,{i}\n" for i in range(5)))
         said = self.agon("plan --set data.sites=sites run.tflop=0.001 --labels label --size 8x16 --json", 0, "4 files (hidden", "more notes",
                          "Center-cropping", "0 is the background", "soft edges")
-        self.assertEqual(said.count("warning: sites/"), 4)
+        self.assertEqual(said.count("rows of a table have no image file"), 4)
 
     def test_black_on_white_masks(self):
         pairs("d/images/{}.png", "d/masks/{}.png", value=0, background=255)
@@ -634,7 +634,7 @@ class Doubts(Case):
                 photo(f"{seed}/{stem}.png", i)
                 if with_masks and pick.random() < 0.95:
                     mask(f"{seed}/{stem}_mask.png", i)
-                table += [(stem.replace("\udce9", "é") + ".png",
+                table += [(stem.replace("\udce9", "%E9") + ".png",
                            pick.choice([["x", "y", ""], [0.5, 1.5], ["x|y", "y"]][seed % 3]), i // 2)] * pick.choice([0, *[1] * 20, 2])
             stem = "{split}/" * all(splits) + ("**/{class}/*" if levels and "" not in levels[-1] else "**/*")
             flags = ["--images", stem, "--skip-bad", *["--masks", stem + "_mask"] * with_masks]

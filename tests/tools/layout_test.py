@@ -136,7 +136,7 @@ class LayoutTest(unittest.TestCase):
             ("00000/00000_00000.png 00001/00000_00000.png", "", "00000 00001", ""),  # GTSRB
             ("images_part_1/1.png images_part_2/2.png", "--images {class}/*", "images_part_1 images_part_2", ""),
             ("photos/a/1.png other/2.png", "--images photos", "?", "matches no pattern"),
-            ("train/a/p1/1.png train/b/p2/1.png test/a/p1/2.png", "--images {split}/{class}/{group}/*", "a b *a", "in both splits"),
+            ("train/a/p1/1.png train/b/p2/1.png test/a/p1/2.png", "--images {split}/{class}/{group}/* --accept splits", "a b *a", "in both splits"),
         ]):
             with self.subTest(paths=paths, flags=flags):
                 put_images(n, paths.split())

@@ -7,7 +7,6 @@ import json
 import os
 import pathlib
 import shutil
-import struct
 import subprocess
 import sys
 import tempfile
@@ -25,6 +24,7 @@ interpreter.require_or_skip("PIL", "numpy", "nibabel", "onnxruntime")
 import nibabel  # noqa: E402
 import numpy as np  # noqa: E402
 import onnxruntime  # noqa: E402
+from packed_file import read_packed  # noqa: E402
 from PIL import Image, ImageDraw  # noqa: E402
 
 AGON = os.path.abspath(os.path.join(sys.argv.pop(1), "bin", "agon"))
@@ -58,16 +58,6 @@ def put_pairs(folder, images, masks, image="images/{}.png", mask="masks/{}.png",
         put(f"{folder}/{mask.format(f'{i:03}')}", other, **options)
 
 
-def packed(path):
-    """Returns the tensors and the metadata of a safetensors file."""
-    data = pathlib.Path(path).read_bytes()
-    start = 8 + struct.unpack_from("<Q", data)[0]
-    header = json.loads(data[8:start])
-    types = {"U8": "u1", "I32": "<i4", "F32": "<f4"}
-    return header.pop("__metadata__") | {
-        name: np.frombuffer(data[start:][slice(*one["data_offsets"])], types[one["dtype"]]).reshape(one["shape"]) for name, one in header.items()}
-
-
 class Case(unittest.TestCase):
     def setUp(self):
         folder = tempfile.TemporaryDirectory()
@@ -85,7 +75,7 @@ class Case(unittest.TestCase):
 
     def read(self, source, says=""):
         self.agon(f"data convert {source.split()[0]} out.safetensors --hold-out no {' '.join(source.split()[1:])}", says=says)
-        return packed("out.safetensors")
+        return read_packed("out.safetensors")
 
     def sample(self, flags):
         self.agon(f"sample run --device cpu --out samples.npz {flags}")
@@ -193,9 +183,9 @@ class ReadingTest(Case):
             data = self.read(source)
             np.testing.assert_array_equal(data["images"][:, 0], images)
             np.testing.assert_array_equal(data["masks"], masks)
-        self.read("c.npy", says="pass --masks last-channel")
+        self.read("c.npy --accept masks", says="pass --masks last-channel")
         self.agon("data convert a.npz split.safetensors")
-        held = packed("split-test.safetensors")
+        held = read_packed("split-test.safetensors")
         self.assertEqual(set(np.bincount(held["groups"])), {3})
         self.assertIn(held["checksum"], self.agon("data info a.npz"))
 
@@ -290,7 +280,7 @@ class ReadingTest(Case):
             for split in "train", "test":
                 put_table(f"d/{split}/_classes.csv", "filename, green, ripe, rotten", lambda i: ",".join(yes if i % 3 == k else no for k in range(3)))
             for source in "d --labels {split}/_classes.csv", "d --labels _classes.csv:green,ripe,rotten":
-                for data in self.read(source, says="one-hot"), packed("out-test.safetensors"):
+                for data in self.read(source, says="one-hot"), read_packed("out-test.safetensors"):
                     self.assertEqual((data["labels"].tolist(), json.loads(data["class_names"])), ([0, 1, 2] * 4, ["green", "ripe", "rotten"]))
         os.remove("out-test.safetensors")
         put_table("d/train/ticks.csv", "file_name,edema,mass", lambda i: f"{'x' * (i % 2)},{'1' * (i % 3 == 0)}")
@@ -407,7 +397,7 @@ class TrainingTest(Case):
         self.assertNotIn("latent_labels", self.agon("data info first.npz"))
         for out in "folder/", "packed.safetensors":
             self.agon(f"sample run --device cpu --count 62 --out {out}")
-        np.testing.assert_array_equal(packed("packed.safetensors")["soft_labels"], samples["soft_labels"])
+        np.testing.assert_array_equal(read_packed("packed.safetensors")["soft_labels"], samples["soft_labels"])
         np.testing.assert_array_equal(np.float32(json.loads(pathlib.Path("folder/dataset.json").read_text())["soft_labels"]), samples["soft_labels"])
         never = samples["soft_labels"].mean(0).argmin()
         self.assertNotIn(never, self.sample(f"--count 5 --labels {never}")["labels"])

@@ -6,7 +6,6 @@
 import json
 import os
 import pathlib
-import struct
 import subprocess
 import sys
 import tempfile
@@ -25,6 +24,7 @@ interpreter.require_or_skip("PIL", "numpy", "pydicom", "nibabel")
 import nibabel  # noqa: E402
 import numpy as np  # noqa: E402
 import pydicom  # noqa: E402
+from packed_file import read_packed  # noqa: E402
 from PIL import Image  # noqa: E402
 from pydicom.pixel_data_handlers import apply_modality_lut  # noqa: E402
 
@@ -78,13 +78,7 @@ def windowed(values, low, high):
 
 def packed(path):
     """Returns the tensors and the metadata of a .safetensors file, with the class name of each sample as "names"."""
-    data = pathlib.Path(path).read_bytes()
-    start = 8 + struct.unpack_from("<Q", data)[0]
-    header = json.loads(data[8:start])
-    found = header.pop("__metadata__")
-    for name, one in header.items():
-        dtype = {"U8": "u1", "I32": "i4", "F32": "f4"}[one["dtype"]]
-        found[name] = np.frombuffer(data[start:][slice(*one["data_offsets"])], dtype).reshape(one["shape"])
+    found = read_packed(path)
     found["class_names"] = json.loads(found.get("class_names", "[]"))
     found["names"] = [found["class_names"][label] for label in found.get("labels", [])]
     return found
@@ -249,8 +243,7 @@ class Names(Case):
     def test_a_test_split_with_other_numbers(self):
         x = noise(3, 8, 8)
         np.savez("x.npz", images=x, labels=[0, 1, 2], test_images=x, test_labels=[1, 2, 3])
-        self.convert("x.npz")
-        self.assertIn('class "3" is only in the test split', self.said)
+        self.assertIn('class "3" is only in the test split', self.agon("data convert x.npz out.safetensors", 3))
         splits = dict(images=x, labels=[0, 1, 2], class_names=list("abc"), test_images=x, test_labels=[0, 1, 1])
         np.savez("x.npz", **splits, test_class_names=list("bc"))
         self.convert("x.npz")
@@ -298,7 +291,7 @@ class Pixels(Case):
             (dict(PixelSpacing=[1, 1]), dict(PixelSpacing=[5, 5]), "from 8 to 40 mm wide"),
             ({}, dict(PixelSpacing=[2, 1]), "In 1 file, the pixels are not square"),
             ({}, dict(PixelAspectRatio=[4, 3]), "In 1 file, the pixels are not square"),
-            ({}, dict(RescaleSlope=None, RescaleIntercept=None), "may not be Hounsfield units"),
+            ({}, dict(RescaleSlope=None, RescaleIntercept=None), "its stored values are used"),
             ({}, dict(VOILUTFunction="SIGMOID"), "replaces the VOI LUT or sigmoid"),
             ({}, dict(PhotometricInterpretation="MONOCHROME1", PresentationLUTShape="IDENTITY"), "although"),
         ]):
@@ -306,8 +299,7 @@ class Pixels(Case):
                 put_dicom(f"{n}/0.dcm", **CT | window | one)
                 put_dicom(f"{n}/1.dcm", **CT | window | other)
                 self.convert(n)
-                warnings = [line for line in self.said.splitlines() if line.startswith("agon: warning:")]
-                self.assertIn(message, "".join(warnings)) if message else self.assertEqual(len(self.said.splitlines()), 4, self.said)
+                self.assertIn(message, self.said) if message else self.assertEqual(len(self.said.splitlines()), 4, self.said)
         images = self.convert("1 --window -160:240")["images"]
         self.assertNotIn("differ", self.said)
         data = pydicom.dcmread("1/1.dcm")
@@ -369,8 +361,7 @@ class Pixels(Case):
                 put(f"{name}/{i}.png", noise(8, 8).astype(np.uint16) * scale if scale > 1 else None)
         for arguments, message in [("deep", "1 of 2 files examined"), ("deep --window 0:4095", "1 of 2 files examined"),
                                    ("same --window 0:65535", "2 of 2 files examined"), ("bytes", "The bit depths differ")]:
-            self.convert(arguments)
-            self.assertIn(message, self.said)
+            self.assertIn(message, self.agon(f"data convert {arguments} no.safetensors", 0 if arguments == "bytes" else 3))
         self.convert("same")
         self.assertEqual(len(self.said.splitlines()), 4, self.said)
 
@@ -392,8 +383,7 @@ class Pixels(Case):
                                        (dict(x=np.concatenate([x, 255 * x])), "", "6 of 12 samples"), (dict(x=x), "--window 0:255", "6 of 6 samples"),
                                        (dict(x=noise(6, 8, 8)), "--window 0:100", "--window has no effect")]:
             np.savez("x.npz", **arrays)
-            self.convert(f"x.npz {flags}")
-            self.assertIn(message, self.said)
+            self.assertIn(message, self.agon(f"data convert x.npz out.safetensors {flags}", 3))
         np.save("real.npy", x)
         np.save("fake.npy", 2 * x - 1)
         self.assertIn("the range of values is", self.agon("eval fake.npy --data real.npy --extractor random"))

@@ -179,6 +179,10 @@ class WebDataset(Case):
         self.check(self.advice("d", "lie in folders"), range(21), names=class_of)
         self.check("d --images '**'", range(21))
 
+    def test_advice_for_splits_inside_a_training_shard(self):
+        write_tar("d/train-0.tar", range(30), key=lambda i: f"{'train' if i < 24 else 'test'}/{i}")
+        self.check(self.advice("d", "lie in folders"), range(24), range(24, 30), names=lambda i: str(i % 3))
+
     def test_shards_for_each_class(self):
         for first, name in enumerate(NAMES):
             write_tar(f"d/{name}-000.tar", range(first, 21, 3), lambda i: {})

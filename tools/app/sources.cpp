@@ -60,16 +60,16 @@ struct KnownSet {
   DataShape shape;
 };
 const std::vector<KnownSet> kKnownSets = {
-    {"mnist", {.sample = {28, 28, 1}, .classes = 10, .count = 60000}},
-    {"cifar10", {.sample = {32, 32, 3}, .classes = 10, .count = 50000}},
-    {"celeba", {.sample = {128, 128, 3}, .classes = 0, .count = 192599}},
-    {"celeba64", {.sample = {64, 64, 3}, .classes = 0, .count = 192599}},     // agon data convert celeba ... --size 64
-    {"cifar10-64", {.sample = {64, 64, 3}, .classes = 10, .count = 50000}},   // agon data convert cifar10 ... --size 64
-    {"cifar10-part", {.sample = {32, 32, 3}, .classes = 10, .count = 7728}},  // the parts of the scaled-down figures
-    {"mnist-part", {.sample = {28, 28, 1}, .classes = 10, .count = 15000}},
-    {"cifar10-part-64", {.sample = {64, 64, 3}, .classes = 10, .count = 7728}},
-    {"celeba-part-64", {.sample = {64, 64, 3}, .classes = 0, .count = 900}},
-    {"chest-xray-64", {.sample = {64, 64, 1}, .classes = 3, .count = 1012}},
+    {"mnist", {{{28, 28, 1}, 10}, 60000}},
+    {"cifar10", {{{32, 32, 3}, 10}, 50000}},
+    {"celeba", {{{128, 128, 3}, 0}, 192599}},
+    {"celeba64", {{{64, 64, 3}, 0}, 192599}},     // agon data convert celeba ... --size 64
+    {"cifar10-64", {{{64, 64, 3}, 10}, 50000}},   // agon data convert cifar10 ... --size 64
+    {"cifar10-part", {{{32, 32, 3}, 10}, 7728}},  // the parts of the scaled-down figures
+    {"mnist-part", {{{28, 28, 1}, 10}, 15000}},
+    {"cifar10-part-64", {{{64, 64, 3}, 10}, 7728}},
+    {"celeba-part-64", {{{64, 64, 3}, 0}, 900}},
+    {"chest-xray-64", {{{64, 64, 1}, 3}, 1012}},
 };
 
 bool path_exists(const fs::path& path) {
@@ -141,19 +141,6 @@ DataShape default_synthetic_shape(const std::string& name) {
   shape.count = synthetic_set(name).default_count;
   shape.labels.clear();
   return shape;
-}
-
-/// Returns the shape of a split whose pixels need not have been decoded.
-DataShape shape_of_raw_split(const RawSplit& split) {
-  const RawSplit* const pairs = split.conditions.get();
-  return {.sample = {split.height, split.width, split.channels},
-          .classes = detail::classes_of(split.name, split.count, split.labels, split.class_names),
-          .count = split.count,
-          .value_bytes = split.is_float() ? 4 : 1,
-          .class_names = split.class_names,
-          .labels = split.labels,
-          .annotations = AnnotationInfo::of(split.annotations, split.labels),
-          .conditions = pairs ? std::optional(Shape{pairs->height, pairs->width, pairs->channels}) : std::nullopt};
 }
 
 /// Makes the paths of the tables in `settings` absolute.
@@ -288,12 +275,14 @@ std::vector<std::string> read_like_run(const std::string& source, const std::str
   const std::string config = folder.empty() ? site_file.string() : Folder(folder) / "config.toml";
   const json recorded = parse_toml(read_text(config), config);
   json run = recorded.value("data", json::object());
-  if (run.is_object()) run.emplace("exact_range", true);  // as in upgrade_config()
+  if (run.is_object()) add_implied_data_keys(run);
   const bool is_run_data = is_dataset_of_run(data, run);
   // Other datasets take over only the keys about pixels and the split, not those about files and labels.
-  const std::set<std::string> for_any_data = {"size",  "resize", "channels", "window",     "slice_axis",
-                                              "depth", "crops",  "hold_out", "exact_range"};
+  const std::set<std::string> for_any_data = {"size",  "resize", "channels", "window",      "slice_axis",
+                                              "depth", "crops",  "hold_out", "exact_range", "split_version"};
   std::vector<std::string> merged;
+  // The run's window applies to other data only if they have more than 8 bits.
+  if (!is_run_data && run.contains("window") && run["window"] != "") merged.emplace_back("data.accept=pixels");
   for (const Settings::Option& option : read_keys())
     if (const std::string name = option.key.substr(option.key.find('.') + 1);
         run.contains(name) && (is_run_data || for_any_data.contains(name)))
@@ -433,7 +422,7 @@ DataShape data_shape(const Settings& settings, const Frontend& frontend, int64_t
   const std::optional<RawSplit> split = training_split(require_data_path(name), options);
   if (!split) return shape_by_loading();
   if (median_side) *median_side = split->median_side;
-  return shape_of_raw_split(*split);
+  return {split->schema(), split->count, split->labels};
 }
 
 namespace {

@@ -35,7 +35,7 @@ DataSource random_dataset(const DataShape& shape) {
                            .channels = shape.sample.channels,
                            .height = shape.sample.height,
                            .width = shape.sample.width};
-  if (shape.value_bytes == 4) {
+  if (shape.is_float) {
     const auto points = std::make_shared<std::vector<float>>(size);
     for (float& value : *points) value = std::uniform_real_distribution<float>(-1, 1)(random);
     contents.floats = points->data();

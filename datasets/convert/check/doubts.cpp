@@ -298,7 +298,7 @@ void note_unread_names(Index& index, const ReadOptions& options) {
                               "the file names seem to number classes, but the images are read without labels; write "
                               "{class} for that number, as in --images 'obj{class:d}_*', or pass --labels none",
                               "such as " + index.rows.front().file});
-  if (index.has(&IndexRow::split)) return;
+  if (index.has_test_split()) return;
 
   // Without a pattern, find_doubts() makes an error of unread splits.
   const std::string unread_splits = options.images.empty() ? "" : doubt_unread_splits(index.rows);
@@ -327,7 +327,7 @@ void find_doubts(Index& index, const ReadOptions& options, bool compares_images)
     if (index.doubts.empty() && is_flat_and_unlabeled) add(doubt_kinds_of_names(rows));
   }
   if (index.layouts.contains(Layout::kClassFolders)) add(doubt_class_folders(index, rows, options));
-  if (!index.has(&IndexRow::split)) add(doubt_unread_splits(rows));
+  if (!index.has_test_split()) add(doubt_unread_splits(rows));
   doubt_other_files(index, options);
 }
 

@@ -1,32 +1,67 @@
 #include "datasets/convert/check/source_checks.h"
 
+#include <fmt/ranges.h>
+
 #include <algorithm>
 #include <set>
 #include <span>
+#include <tuple>
 
 #include "datasets/class_names.h"
+#include "datasets/convert/report.h"
 #include "datasets/masks.h"
 #include "kernels/error.h"
 
 namespace agon {
 
-void warn_about_classes(RawSource& source) {
+void check_classes(RawSource& source) {
   RawSplit& train = source.train;
-  add_findings(train.findings, class_warnings(train.class_names));
+  add_class_notes(train.class_names, train.findings);
   // A class that derives from masks may be missing by chance, and the user has not named it.
   const bool has_classes_from_masks =
       train.annotations.masks && !train.class_names.empty() && is_foreground_class(train.class_names.back());
   if (!source.test || train.labels.empty() || has_classes_from_masks) return;
   const std::set<int32_t> trained(train.labels.begin(), train.labels.end());
-  const auto unseen =
-      std::ranges::find_if(source.test->labels, [&](int32_t label) { return !trained.contains(label); });
-  if (unseen != source.test->labels.end())
+  const std::set<int32_t> tested(source.test->labels.begin(), source.test->labels.end());
+  const auto unseen = std::ranges::find_if(tested, [&](int32_t label) { return !trained.contains(label); });
+  if (unseen == tested.end()) return;
+  const std::string problem =
+      fmt::format("class \"{}\" is only in the test split",
+                  *unseen < std::ssize(train.class_names) ? train.class_names[*unseen] : std::to_string(*unseen));
+  // If the splits name or number a class differently, each has a class that the other lacks.
+  if (source.class_pattern.empty() && !std::ranges::includes(tested, trained))
     add_findings(
         train.findings,
         {{Finding::kDoubtfulLabels,
-          fmt::format(
-              "class \"{}\" is only in the test split; check that both splits name and number their classes alike",
-              *unseen < std::ssize(train.class_names) ? train.class_names[*unseen] : std::to_string(*unseen))}});
+          problem + ", and another only in the training split; check that both name and number their classes alike"}});
+  else
+    add_findings(train.findings, {{Finding::kPoorSplit, problem}});
+}
+
+void stop_for_doubts(const RawSource& source, const DecodeOptions& options) {
+  const Findings& findings = source.train.findings;
+  if (options.reads_generated_samples) return;
+  // Patients that were guessed from the paths may be different people with the same number.
+  const bool knows_patients = !source.train.annotations.groups_are_guessed;
+  const std::tuple<Finding::Kind, const char*, bool> kinds[] = {
+      {Finding::kDoubtfulLabels, "labels", options.accepted.labels},
+      {Finding::kDoubtfulMasks, "masks", options.accepted.masks},
+      {Finding::kDoubtfulPixels, "pixels", options.accepted.pixels},
+      {Finding::kSplitsOverlap, "splits", options.accepted.splits || !knows_patients}};
+  std::vector<std::string> doubts;
+  std::vector<std::string> to_accept;
+  for (const auto& [kind, name, is_accepted] : kinds) {
+    if (!std::ranges::contains(findings, kind, &Finding::kind)) continue;
+    to_accept.emplace_back(name);
+    for (const Finding& finding : findings) {
+      if (finding.kind != kind || is_accepted) continue;
+      doubts.push_back(finding.message());
+      ReadingReport::remove(finding);
+    }
+  }
+  if (!doubts.empty())
+    fail(ErrorCode::kData, "{}: {}\nIf you have checked that the data are right as they are, pass --accept {}",
+         source.train.name, fmt::join(doubts, "\n"), fmt::join(to_accept, ","));
 }
 
 void check_requested_annotations(const RawSource& source, const DecodeOptions& options) {
@@ -54,9 +89,8 @@ Findings blank_image_warnings(const Dataset& train) {
              std::ranges::all_of(values, [](uint8_t value) { return value == 255; });
   }
   if (4 * blank <= train.count()) return {};
-  return {{Finding::kDoubtfulPixels, fmt::format("{} of the {} training images are black or white throughout; check "
-                                                 "--window and --size, and whether masks are among the images",
-                                                 blank, train.count())}};
+  return {{Finding::kBlankImages,
+           fmt::format("{} of the {} training images are black or white throughout", blank, train.count())}};
 }
 
 }  // namespace agon

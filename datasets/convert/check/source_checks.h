@@ -8,8 +8,12 @@
 
 namespace agon {
 
-/// Adds warnings about suspicious class names, and about a class that occurs only in the test split.
-void warn_about_classes(RawSource& source);
+/// Adds findings about unusual class names, and about a class that occurs only in the test split.
+void check_classes(RawSource& source);
+
+/// Throws Error(kData) if a finding about `source` says that it may have been misread, or that a known
+/// patient is in both splits, unless options.accepted has that kind. Samples of a generator never stop.
+void stop_for_doubts(const RawSource& source, const DecodeOptions& options);
 
 /// Throws Error(kData) if `options` ask for masks, conditions or attributes that `source` does not have.
 void check_requested_annotations(const RawSource& source, const DecodeOptions& options);

@@ -91,7 +91,7 @@ struct ListFile {
 /// Returns "" otherwise.
 std::string doubt_list(const Index& index, const ListFile& file, const RowsByStem& rows, const ListOptions& options) {
   if (file.is_training_log()) return {};
-  if (!index.has(&IndexRow::split) && file.seems_to_define_splits())
+  if (!index.has_test_split() && file.seems_to_define_splits())
     return file.path + " seems to define splits, but is not read";
   // Once the user or a table has said where the labels are, other lists do not matter.
   if (!(options.labels + options.attributes).empty() || index.layouts.contains(Layout::kTable)) return {};

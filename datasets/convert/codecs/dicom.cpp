@@ -122,7 +122,7 @@ constexpr std::pair<DicomRemark, const char*> kRemarks[] = {
     {kInverseShape, "MONOCHROME2 is inverted, because the Presentation LUT Shape is INVERSE"},
     {kIdentityShape, "MONOCHROME1 is inverted, although the Presentation LUT Shape is IDENTITY"},
     {kShiftedBits, "the values are taken from the upper bits, as High Bit declares"},
-    {kCtWithoutRescale, "a CT image has no Rescale Intercept, so its values may not be Hounsfield units"},
+    {kCtWithoutRescale, "a CT image has no Rescale Intercept, so its stored values are used"},
     {kPadded, "pixels with the Pixel Padding Value are black, and do not count for the window"}};
 
 /// Converts the decoder's description of a file to an ImageHeader.

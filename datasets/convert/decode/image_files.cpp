@@ -49,8 +49,8 @@ RawSplit make_split(const std::shared_ptr<ImageSet>& self, const std::shared_ptr
         {Finding::kPixels,
          fmt::format("Each frame or slice is one image: the {} {} {} {} images. --depth reads volumes.", files.size(),
                      is_test ? "test" : "image", files.size() == 1 ? "file holds" : "files hold", split.count)});
-  split.keys = [self, files] {
-    hash_files(*self);
+  split.keys = [self, decoder, files] {
+    decoder->hash_files();
     std::vector<uint64_t> keys;
     for (const ImageFile& file : files) keys.insert(keys.end(), samples_of(*self, file), file.key);
     return keys;

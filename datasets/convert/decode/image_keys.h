@@ -10,7 +10,4 @@ namespace agon {
 /// PatientID, it is a placeholder and is ignored.
 void group_by_patient(ImageSet& set);
 
-/// Sets the key of each file without a group to a hash of its pixels; the key decides whether the file is held out.
-void hash_files(ImageSet& set);
-
 }  // namespace agon

@@ -77,9 +77,18 @@ void note_declared_properties(ImageSet& set) {
     for (const ImageFile& file : set.files) ++values[file.header.declared.*member];
     values.erase("");
     if (!values.empty()) set.info.*member = values.size() > 1 ? "mixed" : values.begin()->first;
-    if (values.size() > 1)
+    if (values.size() < 2) continue;
+    // Values in other units do not fit into one window. CR and DX are both radiographs.
+    const bool are_radiographs = values.size() == 2 && values.contains("CR") && values.contains("DX");
+    const bool misfits_window = set.info.window_is_from_data && member != &PixelInfo::orientation && !are_radiographs;
+    if (misfits_window)
+      set.findings.push_back({Finding::kDoubtfulPixels,
+                              fmt::format("The files differ in {}, but would share a window: {}; select one kind with "
+                                          "--images, or pass --window each",
+                                          name, most_frequent(values))});
+    else
       set.findings.push_back(
-          {Finding::kDoubtfulPixels,
+          {Finding::kPixels,
            fmt::format("The files differ in {}, but are read as one kind of image: {}.", name, most_frequent(values))});
   }
 }
@@ -95,10 +104,9 @@ void note_field_of_view(ImageSet& set) {
     std::ranges::sort(widths_mm);
     set.info.field_of_view = parse_double(fmt::format("{:.3g}", widths_mm[widths_mm.size() / 2]));
     if (widths_mm.back() > 2 * widths_mm.front())
-      set.findings.push_back(
-          {Finding::kDoubtfulPixels, fmt::format("By their pixel spacing, the images are from {:.3g} to "
-                                                 "{:.3g} mm wide; they are not brought to one scale.",
-                                                 widths_mm.front(), widths_mm.back())});
+      set.findings.push_back({Finding::kPixels, fmt::format("By their pixel spacing, the images are from {:.3g} to "
+                                                            "{:.3g} mm wide; they are not brought to one scale.",
+                                                            widths_mm.front(), widths_mm.back())});
   }
 }
 
@@ -127,10 +135,7 @@ void check_dropped_transparency(ImageSet& set) {
   const bool is_asked_for = set.shape.channels > 0 || set.options.reads_generated_samples;
   if (!is_asked_for) check_shapes_survive(set);
   set.findings.push_back(
-      {is_asked_for ? Finding::kPixels : Finding::kDoubtfulPixels,
-       fmt::format("Transparent pixels were composited on white; --channels 4 keeps the alpha channel "
-                   "instead{}.",
-                   is_asked_for ? "" : fmt::format(", and --channels {} confirms this", set.channels))});
+      {Finding::kPixels, "Transparent pixels were composited on white; --channels 4 keeps the alpha channel instead."});
 }
 
 }  // namespace agon

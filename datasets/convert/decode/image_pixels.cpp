@@ -3,6 +3,7 @@
 #include <algorithm>
 
 #include "datasets/convert/decode/image_window.h"
+#include "engine/io/checksum.h"
 
 namespace agon {
 namespace {
@@ -88,17 +89,48 @@ Image to_8_bit_image(ImageSet& set, const ImageFile& file, Frame& frame) {
   return image;
 }
 
+/// Returns the image_key() of a decoded `frame` of a file with this `header`.
+uint64_t key_of_frame(const ImageHeader& header, const Frame& frame) {
+  if (header.is_high_depth) {
+    const int64_t area = header.height * header.width;
+    std::vector<float> planes(frame.values.size());  // [C, H, W], transposed from [H, W, C]
+    for (int64_t i = 0; i < std::ssize(planes); ++i) planes[i] = frame.values[i % area * header.channels + i / area];
+    return image_key(planes, header.channels);
+  }
+  Image image{header.height, header.width, header.channels, frame.pixels};
+  if (header.has_bands) return image_key(image.pixels, /*channels=*/1);  // Bands are hashed as they are stored.
+  if (has_alpha(header)) flatten_alpha(image);
+  std::vector<uint8_t> planes(image.pixels.size());
+  write_planes(image, image.channels, planes.data());
+  return image_key(planes, image.channels);
+}
+
+/// Writes the samples of frame `index` of `file` to their place in `images` [samples, channels, height, width].
+void convert_frame(ImageSet& set, const ImageFile& file, int64_t index, Frame& frame, uint8_t* images) {
+  const int64_t crops = set.shape.crops_of(file.header.height, file.header.width);
+  const Image image = to_8_bit_image(set, file, frame);
+  for (int64_t i = index * crops; i < (index + 1) * crops; ++i)
+    write_sample(set, image, file.header.has_bands, file.first + i, images + i * set.channels * set.height * set.width);
+}
+
 /// Decodes a file into `images` [samples, channels, height, width].
 void convert_file(ImageSet& set, const ImageFile& file, uint8_t* images) {
   const int reduction = reduction_for(set, file);
   if (reduction > 1) return convert_reduced(set, file, reduction, images);
-  const int64_t crops = set.shape.crops_of(file.header.height, file.header.width);
-  decode_or_fail(set, file, [&](int64_t index, Frame& frame) {
-    const Image image = to_8_bit_image(set, file, frame);
-    for (int64_t i = index * crops; i < (index + 1) * crops; ++i)
-      write_sample(set, image, file.header.has_bands, file.first + i,
-                   images + i * set.channels * set.height * set.width);
-  });
+  decode_or_fail(set, file, [&](int64_t index, Frame& frame) { convert_frame(set, file, index, frame, images); });
+}
+
+/// Returns a hash of the compressed pixels of `file`.
+uint64_t hash_compressed(const ImageSet& set, const ImageFile& file) {
+  const FileBytes contents = set.listing.read(file.entry->name);
+  const auto pixels = contents.bytes.subspan(std::min(file.header.reducible_from, contents.bytes.size()));
+  return checksum64(pixels.data(), pixels.size());
+}
+
+/// Returns true if hashing `file` decodes it, and its samples are known by then. Those of a file of more than 8 bits
+/// are not, because their window depends on which files are held out.
+bool is_converted_while_hashed(const ImageFile& file) {
+  return file.key == 0 && !is_reducible(file.header) && !file.header.is_high_depth;
 }
 
 }  // namespace
@@ -147,10 +179,43 @@ std::shared_ptr<SampleDecoder::Volume> SampleDecoder::use_cached_volume(const Im
   return volume;
 }
 
+void SampleDecoder::hash_files() {
+  std::call_once(hashed_, [&] {
+    uint64_t bytes = 0;
+    for (const ImageFile& file : set_->files)
+      if (is_converted_while_hashed(file)) bytes += samples_of(*set_, file) * sample_bytes();
+    // The output may need the same disk.
+    if (bytes > 0 && bytes < TemporaryFile::room() / 3) converted_.emplace("the decoded samples");
+    for_each_file(*set_, "choosing the held-out images of", [&](ImageFile& file) {
+      if (file.key != 0) return;
+      // A reducible file may never be decoded in full.
+      file.key = is_reducible(file.header) ? hash_compressed(*set_, file) : hash_and_convert(file);
+    });
+  });
+}
+
+uint64_t SampleDecoder::hash_and_convert(ImageFile& file) {
+  const bool converts = converted_ && is_converted_while_hashed(file);
+  std::vector<uint8_t> images(converts ? samples_of(*set_, file) * sample_bytes() : 0);
+  std::vector<uint64_t> keys;
+  decode_or_fail(*set_, file, [&](int64_t index, Frame& frame) {
+    keys.push_back(key_of_frame(file.header, frame));
+    if (converts) convert_frame(*set_, file, index, frame, images.data());
+  });
+  try {
+    if (converts) file.converted_at = converted_->append(std::as_bytes(std::span(images)));
+  } catch (const Error&) {  // A quota or a limit on the size of files was reached, so the file is decoded again.
+  }
+  // A single frame keeps its own key, so that an image is held out whether it comes from a file or from an array.
+  return keys.size() == 1 ? keys.front() : checksum64(keys.data(), keys.size() * sizeof(uint64_t));
+}
+
 void SampleDecoder::read_image(const ImageFile& file, int64_t sample, uint8_t* pixels) {
+  const int64_t bytes = sample_bytes();
+  if (file.converted_at)
+    return converted_->read(*file.converted_at + sample * bytes, std::as_writable_bytes(std::span(pixels, bytes)));
   if (samples_of(*set_, file) == 1) return convert_file(*set_, file, pixels);
   const std::shared_ptr<Volume> volume = use_cached_volume(file);
-  const int64_t bytes = set_->channels * set_->height * set_->width;
   const std::lock_guard lock(volume->decoding);
   if (volume->images.empty()) {
     std::vector<uint8_t> images(samples_of(*set_, file) * bytes);

@@ -5,10 +5,12 @@
 #include <list>
 #include <memory>
 #include <mutex>
+#include <optional>
 #include <vector>
 
 #include "datasets/convert/decode/image_set.h"
 #include "datasets/image/image.h"
+#include "datasets/io/spill_file.h"
 #include "datasets/parallel.h"
 
 namespace agon {
@@ -18,6 +20,9 @@ class SampleDecoder {
  public:
   explicit SampleDecoder(std::shared_ptr<ImageSet> set) : set_(std::move(set)) {}
 
+  /// Sets ImageFile::key of the files without a group to a hash of their pixels, at the first call. Keeps their samples
+  /// on disk, if there is room, so that they need not be decoded again.
+  void hash_files();
   /// Writes sample number `sample` of `file` to `pixels`. A file with several samples is decoded once, and cached.
   /// Thread-safe.
   void read_image(const ImageFile& file, int64_t sample, uint8_t* pixels);
@@ -30,11 +35,16 @@ class SampleDecoder {
     int64_t reads = 0;            // guarded by cache_guard_
   };
 
+  int64_t sample_bytes() const { return set_->channels * set_->height * set_->width; }
+  /// Decodes `file`, and returns the hash of its pixels. Stores its samples in converted_, if they are known.
+  uint64_t hash_and_convert(ImageFile& file);
   /// Returns the entry of `file` in the LRU cache, which may not be decoded yet, and counts one read of it. The entry
   /// leaves the cache once all of its samples have been read. Thread-safe.
   std::shared_ptr<Volume> use_cached_volume(const ImageFile& file);
 
   const std::shared_ptr<ImageSet> set_;
+  std::once_flag hashed_;
+  std::optional<SpillFile> converted_;
   const size_t max_cached_ = 4 * static_cast<size_t>(ParallelPass::threads());
   std::mutex cache_guard_;
   std::list<std::pair<const ImageFile*, std::shared_ptr<Volume>>> cache_;  // most recently used first

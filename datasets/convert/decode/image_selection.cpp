@@ -43,19 +43,19 @@ void drop_accessory_images(ImageSet& set) {
 
 void note_unread_parts(ImageSet& set) {
   constexpr double kMaxLogAspect = 0.05;  // Pixels count as square if their sides differ by up to about 5%.
-  std::map<std::string, int64_t> partly_read, doubtful;  // numbers of files, by message
+  std::map<std::string, int64_t> partly_read, interpreted;  // numbers of files, by message
   for (const ImageFile& file : set.files) {
     if (!file.header.note.empty()) ++partly_read[file.header.note];
-    if (file.header.volumes > 1) ++doubtful["the time points or contrasts of a 4D volume become separate images"];
-    for (const std::string& remark : file.header.remarks) ++doubtful[remark];
+    if (file.header.volumes > 1) ++interpreted["the time points or contrasts of a 4D volume become separate images"];
+    for (const std::string& remark : file.header.remarks) ++interpreted[remark];
     if (std::abs(std::log(file.header.pixel_aspect)) > kMaxLogAspect)
-      ++doubtful["the pixels are not square, and are not resampled, so shapes are distorted"];
+      ++interpreted["the pixels are not square, and are not resampled, so shapes are distorted"];
   }
   const auto add = [&](Finding::Kind kind, const std::string& text, int64_t count) {
     set.findings.push_back({kind, fmt::format("In {} {}, {}.", count, count == 1 ? "file" : "files", text)});
   };
   for (const auto& [text, count] : partly_read) add(Finding::kPartlyRead, text, count);
-  for (const auto& [text, count] : doubtful) add(Finding::kDoubtfulPixels, text, count);
+  for (const auto& [text, count] : interpreted) add(Finding::kPixels, text, count);
   if (const auto count = std::ranges::count_if(set.files, has_burned_in_text))
     add(Finding::kBurnedInText, "identifying text is declared to be burned into the pixels, and is not removed", count);
 }

@@ -29,10 +29,11 @@ struct ImageFile {
   const ImageFiles::Entry* entry = nullptr;
   bool is_test = false;
   ImageHeader header;  // after stack_frames(set)
-  uint64_t key = 0;    // see RawSplit::keys; 0 until hash_files(set) if the file is in no group
+  uint64_t key = 0;    // see RawSplit::keys; 0 until hash_files() if the file is in no group
   int64_t first = 0;   // index of its first sample in its split
   bool group_is_stated = false;
-  std::optional<Window> window;  // with --window each
+  std::optional<Window> window;          // with --window each
+  std::optional<uint64_t> converted_at;  // offset of its samples, if hash_files() has kept them
   std::string error;
 
   bool is_bad() const { return !error.empty(); }
@@ -55,7 +56,7 @@ struct ImageSet {
   bool ignores_own_windows = false;            ///< `window` applies to all high-depth frames
   Findings findings = listing.findings;
   PixelInfo info = listing.pixel_info;
-  std::once_flag checked, hashed;
+  std::once_flag checked;
   std::atomic<bool> warned_of_nan = false;
 };
 

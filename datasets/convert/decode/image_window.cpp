@@ -67,7 +67,8 @@ void sample_frame_values(const ImageFile& file, int64_t index, const Frame& fram
 /// files declare, and samples the values of the training frames that declare none.
 WindowEvidence gather_window_evidence(ImageSet& set, const RawSource& source, int64_t high_depth_frames) {
   const bool will_hold_out = !source.test && set.options.data_dependent && set.options.holds_out();
-  const std::vector<bool> held_out = will_hold_out ? held_out_mask(source.train) : std::vector<bool>();
+  const std::vector<bool> held_out =
+      will_hold_out ? held_out_mask(source.train, /*redraws=*/set.options.split_version > 1) : std::vector<bool>();
   const int64_t per_frame = std::max<int64_t>(16, kWindowSamples / high_depth_frames);
   std::mutex guard;
   WindowEvidence evidence;
@@ -102,7 +103,7 @@ struct FileValues {
   bool is_inverted = false;
 };
 
-/// Decodes a `file` of more than 8 bits and describes its values. Warns about NaN once per dataset. Thread-safe.
+/// Decodes a `file` of more than 8 bits and describes its values. Notes NaN once per dataset. Thread-safe.
 FileValues examine_file_values(ImageSet& set, const ImageFile& file) {
   const int64_t channels = file.header.channels;
   const int64_t colors = channels - has_alpha(file.header);
@@ -111,8 +112,7 @@ FileValues examine_file_values(ImageSet& set, const ImageFile& file) {
     if (frame.window && !set.ignores_own_windows) return;
     values.is_inverted = frame.inverted;
     if (has_nan(frame) && !set.warned_of_nan.exchange(true))
-      set.findings.push_back(
-          {Finding::kDoubtfulPixels, "a file contains NaN; such values become black", file.entry->name});
+      set.findings.push_back({Finding::kPixels, "a file contains NaN; such values become black", file.entry->name});
     for (auto pixel = frame.values.begin(); pixel != frame.values.end(); pixel += channels)
       for (const float value : std::span(pixel, colors)) {
         if (!std::isfinite(value) || is_padding(frame, value)) continue;
@@ -145,11 +145,10 @@ void choose_window(ImageSet& set, const RawSource& source) {
   if (const Window* fixed = set.options.fixed_window()) {
     set.window = *fixed;
     set.ignores_own_windows = true;
-    set.findings.push_back(
-        {Finding::kPixels,
-         high_depth_frames > 0
-             ? fmt::format("Values of more than 8 bits were mapped to 0..255 by --window {}.", window_text(set.window))
-             : "--window has no effect, because no image has more than 8 bits."});
+    const Finding applied{
+        Finding::kPixels,
+        fmt::format("Values of more than 8 bits were mapped to 0..255 by --window {}.", window_text(set.window))};
+    set.findings.push_back(high_depth_frames > 0 ? applied : window_without_effect(set.options));
     return;
   }
   if (high_depth_frames == 0) return;
@@ -181,18 +180,12 @@ void note_windows(ImageSet& set) {
   if (high_depth_files == 0 || set.options.windows_each_file()) return;
   if (high_depth_files < std::ssize(set.files))
     set.findings.push_back(
-        {Finding::kDoubtfulPixels,
-         fmt::format("The bit depths differ: {} of the {} files have 8 bits and are not windowed, so their brightness "
-                     "may not match "
-                     "that of the others.",
-                     std::ssize(set.files) - high_depth_files, set.files.size())});
+        {Finding::kPixels, fmt::format("The bit depths differ: {} of the {} files have 8 bits, and keep their values.",
+                                       std::ssize(set.files) - high_depth_files, set.files.size())});
   if (set.own_windows.size() > 1)
     set.findings.push_back(
-        {Finding::kDoubtfulPixels,
-         fmt::format("The files' own windows differ, so the same value becomes different pixels: {}. If the images "
-                     "share a unit, as "
-                     "in CT, pass one --window LOW:HIGH.",
-                     most_frequent(set.own_windows))});
+        {Finding::kPixels, fmt::format("The files' own windows differ, so the same value becomes different pixels: {}.",
+                                       most_frequent(set.own_windows))});
   const bool has_common = set.window != Window();
   if (has_common) set.info.window = set.window;
   set.info.has_several_windows = set.own_windows.size() + has_common > 1;
@@ -208,7 +201,7 @@ void survey_values(ImageSet& set) {
   const int64_t step = std::min(pixels / kMaxPixels, std::ssize(set.files) / kMinFiles) | 1;
   std::mutex guard;
   Window total_range{INFINITY, -INFINITY};
-  int64_t examined = 0, misfits = 0, inverted = 0;
+  int64_t examined = 0, misfits = 0, saturated = 0, inverted = 0;
   for_each_file(set, "examining the values in", [&](ImageFile& file) {
     const int64_t file_index = &file - set.files.data();
     if (!file.header.is_high_depth || file_index % step != 0) return;
@@ -219,21 +212,24 @@ void survey_values(ImageSet& set) {
     total_range = {std::min(total_range.low, values.range.low), std::max(total_range.high, values.range.high)};
     ++examined;
     misfits += uses_little_of(values.range, set.window) || is_mostly_above;
+    saturated += is_mostly_above;
     inverted += values.is_inverted;
   });
   if (examined > 0) set.info.values = rounded_range(total_range);
-  if (misfits > 0)
+  if (misfits > 0) {
+    // A few dim images are usual in microscopy and at the ends of a scan.
+    const bool are_too_many = 20 * saturated >= examined || 5 * misfits >= examined;
     set.findings.push_back(
-        {Finding::kDoubtfulPixels,
-         fmt::format(
-             "{} of {} files examined cover less than a twelfth of the window {}, or lie mostly above it; check that "
-             "all have the same units and bit depth, or pass --window each if they have no common unit, as in MRI",
-             misfits, examined, window_text(set.window))});
+        {are_too_many ? Finding::kDoubtfulPixels : Finding::kPixels,
+         fmt::format("{} of {} files examined cover less than a twelfth of the window {}, or lie mostly above it; pass "
+                     "--window each if they differ in their units or bit depths, as in MRI, or else --window LOW:HIGH",
+                     misfits, examined, window_text(set.window))});
+  }
   if (inverted > 0 && inverted < examined)
     set.findings.push_back(
-        {Finding::kDoubtfulPixels,
+        {set.options.fixed_window() ? Finding::kPixels : Finding::kDoubtfulPixels,
          "Files in which low values are white (MONOCHROME1) share a window with files in which they are black; their "
-         "brightness matches only if --window spans all stored values."});
+         "brightness matches with --window each, or with a --window LOW:HIGH that spans all stored values"});
 }
 
 std::vector<uint8_t> apply_window(ImageSet& set, const ImageFile& file, const Frame& frame) {

@@ -41,6 +41,12 @@ bool uses_little_of(const Window& range, const Window& window) {
   return range.low < range.high && 12 * covered < window.high - window.low;
 }
 
+Finding window_without_effect(const DecodeOptions& options) {
+  if (!options.data_dependent || options.reads_generated_samples)
+    return {Finding::kPixels, "--window has no effect, because no image has more than 8 bits."};
+  return {Finding::kDoubtfulPixels, "--window has no effect, because no image has more than 8 bits; remove it"};
+}
+
 void check_may_use_data(const DecodeOptions& options, const std::string& source) {
   if (!options.data_dependent)
     fail(ErrorCode::kData,

@@ -24,6 +24,9 @@ inline uint8_t window_pixel(double value, const Window& window) {
 /// Returns true if values in `range` are not constant, but cover less than a twelfth of `window`, as 12 bits do of 16.
 bool uses_little_of(const Window& range, const Window& window);
 
+/// Returns the finding that --window cannot apply to images of 8 bits. It is a note at sites, which all get one window.
+Finding window_without_effect(const DecodeOptions& options);
+
 /// Throws Error(kData), asking for --window, unless the window of `source` may be computed from its values.
 void check_may_use_data(const DecodeOptions& options, const std::string& source);
 

@@ -96,7 +96,7 @@ Index make_index(FileTree tree, const ReadOptions& options, std::string_view suf
     const bool is_layout_guessed = options.images.empty();
     if (is_layout_guessed && index.doubts.empty()) find_doubts(index, options, /*compares_images=*/suffix.empty());
     note_unread_names(index, options);
-    if (options.holds_out()) group_numbered_patients(index);
+    if (options.holds_out() && options.split_version > 1) group_numbered_patients(index);
   }
   skip_other_files(index);
   return index;

@@ -3,7 +3,6 @@
 #include <algorithm>
 #include <filesystem>
 #include <memory>
-#include <mutex>
 #include <nlohmann/json.hpp>
 #include <unordered_map>
 #include <utility>
@@ -14,7 +13,7 @@
 #include "datasets/convert/list/file_kinds.h"
 #include "datasets/convert/list/path_words.h"
 #include "datasets/convert/reader.h"
-#include "engine/io/temporary_file.h"
+#include "datasets/io/spill_file.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 #include "kernels/runtime/plugin.h"
@@ -24,36 +23,12 @@ namespace {
 
 namespace fs = std::filesystem;
 
-/// Holds the image files of all shards, one after the other.
-class ImageStore {
- public:
-  explicit ImageStore(const fs::path& source) : file_("the images of " + source.string()) {}
-
-  /// Returns the offset at which `bytes` are stored. Thread-safe.
-  uint64_t append(std::span<const std::byte> bytes) {
-    const std::scoped_lock lock(mutex_);
-    file_.write(bytes);
-    return std::exchange(size_, size_ + bytes.size());
-  }
-
-  FileBytes read(uint64_t offset, size_t count) const {
-    const auto bytes = std::make_shared_for_overwrite<std::byte[]>(count);
-    file_.read(offset, {bytes.get(), count});
-    return {{bytes.get(), count}, bytes};
-  }
-
- private:
-  TemporaryFile file_;
-  std::mutex mutex_;
-  uint64_t size_ = 0;
-};
-
 /// Makes a Shard of the rows of a Parquet file. The image cat.jpg of row 17 in the column "photo" becomes
 /// 00000017-cat.photo.jpeg.
 class ParquetShard {
  public:
   /// Reads the file at `path`, and appends its images to `store`. Throws Error(kData) if it is malformed.
-  ParquetShard(std::string path, std::shared_ptr<ImageStore> store) : path_(std::move(path)), store_(std::move(store)) {
+  ParquetShard(std::string path, std::shared_ptr<SpillFile> store) : path_(std::move(path)), store_(std::move(store)) {
     std::string reason;
     const auto* plugin = static_cast<const ParquetPlugin*>(open_plugin("parquet", kParquetPluginEntry, reason));
     if (!plugin) fail(ErrorCode::kData, "cannot read {}: {}", path_, reason);
@@ -66,7 +41,10 @@ class ParquetShard {
     shard_.read = [store = store_, images = std::make_shared<const Images>(std::move(images_))](const std::string& name,
                                                                                                 size_t limit) {
       const auto [offset, size] = images->at(name);
-      return store->read(offset, std::min<uint64_t>(size, limit));
+      const size_t count = std::min<uint64_t>(size, limit);
+      const auto bytes = std::make_shared_for_overwrite<std::byte[]>(count);
+      store->read(offset, {bytes.get(), count});
+      return FileBytes{{bytes.get(), count}, bytes};
     };
     return std::move(shard_);
   }
@@ -127,7 +105,7 @@ class ParquetShard {
 
   const std::string path_;
   const uint64_t file_size_ = fs::file_size(path_);
-  const std::shared_ptr<ImageStore> store_;
+  const std::shared_ptr<SpillFile> store_;
   Shard shard_;
   Images images_;
   std::map<std::string, bool> is_image_;  // by column
@@ -146,7 +124,7 @@ RawSource read_parquet(const SourceFiles& source, const ReadOptions& options) {
   const Paths shards = parquet_shards(source);
   if (shards.empty())
     fail(ErrorCode::kData, "expected a .parquet file, or a folder of such, at {}", source.path().string());
-  const auto store = std::make_shared<ImageStore>(source.path());
+  const auto store = std::make_shared<SpillFile>("the images of " + source.path().string());
   return read_shards(
       source, shards, [&](const std::string& file) { return ParquetShard(file, store).take(); }, options);
 }

@@ -312,8 +312,10 @@ void check_folders_are_explained(const Index& index, const Paths& shards, const 
     while (!is_shard.contains(row.file.substr(0, end))) end = row.file.find('/', end + 1);
     folders.insert(parent_of(std::string_view(row.file).substr(end + 1)));
   }
-  const auto names_split = [](std::string_view folder) { return !ShardName(std::string(folder) + "0").split.empty(); };
-  const bool lacks_splits = !index.has(&IndexRow::split) && std::ranges::any_of(folders, names_split);
+  const auto names_split = [](std::string_view folder) {
+    return is_held_out(ShardName(std::string(folder) + "0").split);
+  };
+  const bool lacks_splits = !index.has_test_split() && std::ranges::any_of(folders, names_split);
   const bool lacks_labels = !index.has(&IndexRow::label) && (options.labels + options.attributes).empty();
   if (folders.size() > 1 && (lacks_splits || lacks_labels))
     fail(ErrorCode::kData,
@@ -355,7 +357,7 @@ RawSource read_shards(const SourceFiles& source, const Paths& shards,
     check_folders_are_explained(index, shards, options);
     if (!index.has(&IndexRow::label)) doubt_other_files(index, options);
   }
-  if (options.holds_out()) group_numbered_patients(index);
+  if (options.holds_out() && options.split_version > 1) group_numbered_patients(index);
   skip_other_files(index);
   return read_index(std::move(index), options);
 }

@@ -47,14 +47,9 @@ Paths webdataset_shards(const SourceFiles& source) {
   return is_shard ? Paths{source.path().filename()} : Paths();
 }
 
-std::string member_text(const FileTree& tar, const std::string& path, size_t limit) {
-  const FileBytes file = tar.read(path, limit);
-  return {reinterpret_cast<const char*>(file.bytes.data()), std::min(file.bytes.size(), limit)};
-}
-
 /// Adds the keys of the JSON member `path` to `sample`, unless it has such fields.
 void add_json_fields(nlohmann::json& sample, const FileTree& tar, const std::string& path) {
-  const nlohmann::json object = try_parse_json(member_text(tar, path, SIZE_MAX));
+  const nlohmann::json object = try_parse_json(tar.first_bytes(path, SIZE_MAX));
   if (object.is_discarded()) fail(ErrorCode::kData, "{}{} is not valid JSON; it may be truncated", tar.prefix, path);
   if (!object.is_object()) return;
   // Only flat values become cells, and copying a deeply nested one would overflow the stack.
@@ -89,7 +84,7 @@ Shard webdataset_shard(const FileTree& tar) {
       } else if (suffix == ".json") {
         add_json_fields(sample, tar, member.path);
       } else if (is_among(suffix, {".cls", ".cls2", ".class", ".id", ".index", ".txt", ".text"})) {
-        sample[field] = member_text(tar, member.path, kMaxTextBytes);
+        sample[field] = tar.first_bytes(member.path, kMaxTextBytes);
         if (field == "cls") shard.label_field = field;
       } else {
         sample[field] = nlohmann::json::object();  // It is listed, but has no value that a table could hold.

@@ -6,7 +6,7 @@
 
 #include "datasets/class_names.h"
 #include "datasets/convert/list/path_words.h"
-#include "datasets/convert/list/table.h"
+#include "datasets/io/encoding.h"
 #include "engine/text.h"
 
 namespace agon {
@@ -15,7 +15,9 @@ namespace {
 namespace fs = std::filesystem;
 
 /// Returns a path as a table would spell it.
-std::string spelled_path(const std::string& path) { return normalized_name(trimmed(as_utf8(path))); }
+std::string spelled_path(const std::string& path, const std::string& encoding) {
+  return normalized_name(trimmed(decoded_name(path, encoding)));
+}
 
 /// Returns the key under which FileFinder lists a file that is named by a number, whatever its leading zeros. The line
 /// break keeps such keys apart from paths.
@@ -33,10 +35,11 @@ std::string search_scope_of(const std::string& table, const std::vector<std::str
 
 }  // namespace
 
-FileFinder::FileFinder(const std::vector<std::string>& paths, const std::string& table)
-    : folder_("/" + spelled_path(table.substr(0, table.rfind('/') + 1))) {
+FileFinder::FileFinder(const std::vector<std::string>& paths, const std::string& table, const std::string& encoding)
+    : folder_("/" + spelled_path(table.substr(0, table.rfind('/') + 1), encoding)) {
   const std::string table_folder = table.substr(0, table.rfind('/') + 1);
   const std::string scope = search_scope_of(table, paths);
+  const bool has_foreign_names = !encoding.empty() && !std::ranges::all_of(paths, is_utf8);
   for (int32_t i = 0; i < std::ssize(paths); ++i) {
     if (!scope.empty() && !paths[i].starts_with(table_folder)) continue;
     const auto add_to = [i](Found& found) {
@@ -48,16 +51,21 @@ FileFinder::FileFinder(const std::vector<std::string>& paths, const std::string&
       add_to(files_[stem]);
       if (is_numeric_class(stem)) add_to(files_[unpadded_number_key(stem)]);
     };
-    const std::string path = "/" + spelled_path(paths[i]);
-    register_as(path);
-    if (!paths[i].starts_with(scope)) continue;
-    // Inside the scope, "/a/b/7.png" is also found as "a/b/7.png", "b/7.png" and "7.png", and in the folders a and b.
-    for (size_t slash = 0; slash != path.npos; slash = path.find('/', slash + 1)) {
-      const std::string rest = path.substr(slash + 1);
-      register_as(rest);
-      const size_t folder_end = rest.find('/');
-      if (folder_end != rest.npos) add_to(folders_[name_key(rest.substr(0, folder_end))]);
-    }
+    const auto register_path = [&](const std::string& path) {
+      register_as(path);
+      if (!paths[i].starts_with(scope)) return;
+      // Inside the scope, "/a/b/7.png" is also found as "a/b/7.png", "b/7.png" and "7.png", and in the folders a and b.
+      for (size_t slash = 0; slash != path.npos; slash = path.find('/', slash + 1)) {
+        const std::string rest = path.substr(slash + 1);
+        register_as(rest);
+        const size_t folder_end = rest.find('/');
+        if (folder_end != rest.npos) add_to(folders_[name_key(rest.substr(0, folder_end))]);
+      }
+    };
+    register_path("/" + spelled_path(paths[i], encoding));
+    // A short name in another encoding may be valid UTF-8 by chance.
+    if (has_foreign_names && is_utf8(paths[i]))
+      register_path("/" + spelled_path(convert_text(paths[i], encoding, "UTF-8").text, encoding));
   }
 }
 

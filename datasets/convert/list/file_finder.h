@@ -13,10 +13,11 @@ class FileFinder {
   using Found = std::vector<int32_t>;  ///< indices into the paths
 
   /// Indexes the sorted `paths` for the cells of the table at the path `table`. For a table train.csv, files are looked
-  /// up in the folder train/ if that exists, and else below the table's folder.
-  FileFinder(const std::vector<std::string>& paths, const std::string& table);
+  /// up in the folder train/ if that exists, and else below the table's folder. `encoding` is
+  /// FileTree::path_encoding().
+  FileFinder(const std::vector<std::string>& paths, const std::string& table, const std::string& encoding);
 
-  /// Returns the file with exactly this path from the table's folder, in any Unicode form or Windows-1252.
+  /// Returns the file with exactly this path from the table's folder, in any Unicode form.
   Found at(const std::string& path) const;
   /// Returns the files that a cell may name; several if it is ambiguous.
   Found files(std::string cell) const;

@@ -48,8 +48,7 @@ std::string suffix_of(std::string_view path) { return ascii_lower(std::filesyste
 
 std::string text_start(const FileTree& tree, const std::string& path) try {
   constexpr size_t kBytes = 1 << 20;
-  const FileBytes file = tree.read(path, kBytes);
-  std::string text(reinterpret_cast<const char*>(file.bytes.data()), std::min(file.bytes.size(), kBytes));
+  std::string text = tree.first_bytes(path, kBytes);
   if (text.starts_with("\xff\xfe") || text.starts_with("\xfe\xff")) text = convert_text(text, "UTF-16", "UTF-8").text;
   return text.find('\0') == text.npos ? text : "";
 } catch (const Error&) {

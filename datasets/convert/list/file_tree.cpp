@@ -1,4 +1,4 @@
-// One view of folders and archives. Archives are read with pread(), because mapped pages would count as memory in use.
+// One view of folders and archives.
 #include "datasets/convert/list/file_tree.h"
 
 #include <fcntl.h>
@@ -13,6 +13,7 @@
 #include <set>
 
 #include "datasets/io/archive.h"
+#include "datasets/io/zip_archive.h"
 #include "engine/io/temporary_file.h"
 #include "kernels/error.h"
 
@@ -40,27 +41,6 @@ struct OpenFile {
   const int number;
 };
 
-/// Returns a ByteSource that reads `file` with pread(). Throws Error(kData), naming `path`, if the file is not open.
-ByteSource source_of(const std::shared_ptr<const OpenFile>& file, const std::string& path) {
-  struct stat status;
-  if (file->number < 0 || fstat(file->number, &status) != 0)
-    fail(ErrorCode::kData, "cannot read {}: {}", path, std::strerror(errno));
-  return {static_cast<uint64_t>(status.st_size), [file, path](uint64_t offset, std::span<std::byte> to) {
-            while (!to.empty()) {
-              const ssize_t count = pread(file->number, to.data(), to.size(), static_cast<off_t>(offset));
-              if (count < 0 && errno == EINTR) continue;
-              if (count <= 0)
-                fail(ErrorCode::kData, "cannot read {}: {}", path, count ? std::strerror(errno) : "it has shrunk");
-              offset += count;
-              to = to.subspan(count);
-            }
-          }};
-}
-
-ByteSource open_source(const std::string& path) {
-  return source_of(std::make_shared<OpenFile>(open(path.c_str(), O_RDONLY | O_CLOEXEC | O_NONBLOCK)), path);
-}
-
 /// Returns the contents of `source` in a temporary file, or nothing if it is not compressed.
 std::optional<ByteSource> uncompressed(const ByteSource& source, const std::string& path) {
   std::optional<TemporaryFile> copy;
@@ -69,7 +49,7 @@ std::optional<ByteSource> uncompressed(const ByteSource& source, const std::stri
     copy->write(block);
   });
   if (!copy) return std::nullopt;
-  return source_of(std::make_shared<OpenFile>(fcntl(copy->descriptor(), F_DUPFD_CLOEXEC, 0)), path);
+  return source_of(copy->descriptor(), path);
 }
 
 /// Returns the contents of a file, or at least its first `limit` bytes. Up to 128 KiB are copied with read(), which is
@@ -139,18 +119,34 @@ std::string top_folder(const MembersByPath& members) {
   return std::ranges::all_of(members, is_inside) ? top : "";
 }
 
+/// Holds the members of an archive, and a function that reads the start of one, which messages call `name`.
+struct OpenArchive {
+  std::vector<ArchiveMember> members;
+  std::function<void(const ArchiveMember& member, std::span<std::byte> to, const std::string& name)> read;
+};
+
+OpenArchive open_zip(const std::string& path) {
+  const auto zip = std::make_shared<ZipArchive>(path);
+  return {zip->members(), std::bind_front(&ZipArchive::read, zip)};
+}
+
+OpenArchive open_tar(const ByteSource& file, const std::string& path) {
+  const std::optional<ByteSource> copy = uncompressed(file, path);
+  // The file itself is opened for each read, because a dataset may have more shards than a process has descriptors.
+  const auto read = [copy, path](const ArchiveMember& member, std::span<std::byte> to, const std::string&) {
+    (copy ? *copy : open_source(path)).read(member.offset, to);
+  };
+  return {list_tar(copy.value_or(file), path), read};
+}
+
 /// Lists the members of the zip or tar archive tree.name in `tree`, and sets tree.read to a function that extracts one.
 void list_archive(FileTree& tree) {
-  ByteSource source = open_source(tree.name);
-  const bool zip = is_zip(source) || (tree.name.ends_with(".zip") && !is_tar(source));
-  const std::optional<ByteSource> copy = zip ? std::nullopt : uncompressed(source, tree.name);
-  if (copy) source = *copy;
-  const auto members = std::make_shared<MembersByPath>(
-      visible_members(zip ? list_zip(source, tree.name) : list_tar(source, tree.name), tree));
+  const ByteSource file = open_source(tree.name);
+  const bool zip = is_zip(file) || (tree.name.ends_with(".zip") && !is_tar(file));
+  if (zip) tree.encoding = "CP437";  // APPNOTE 6.3, appendix D
+  OpenArchive archive = zip ? open_zip(tree.name) : open_tar(file, tree.name);
+  const auto members = std::make_shared<MembersByPath>(visible_members(std::move(archive.members), tree));
   resolve_links(*members);
-  if (!zip &&
-      !copy)  // Do not keep the file open, because a dataset may have more shards than a process has descriptors.
-    source.read = [name = tree.name](uint64_t offset, std::span<std::byte> to) { open_source(name).read(offset, to); };
   const std::string top = top_folder(*members);
   tree.prefix += top;
   for (const auto& [full, member] : *members) {
@@ -166,15 +162,12 @@ void list_archive(FileTree& tree) {
       tree.files.push_back({path, is_link ? "is a link, but not to a file in the archive; extract it first" : ""});
     }
   }
-  tree.read = [source, members, zip, top, prefix = tree.prefix](const std::string& path, size_t limit) {
+  tree.read = [read = archive.read, members, top, prefix = tree.prefix](const std::string& path, size_t limit) {
     const ArchiveMember& member = members->at(top + path);
     const size_t size = std::min<uint64_t>(member.size, limit);
     // Left uninitialized, so that a corrupt header with a huge size does not commit that much memory.
     const std::shared_ptr<std::byte[]> storage(new std::byte[size]);
-    if (zip)
-      read_zip_member(source, member, {storage.get(), size}, prefix + path);
-    else
-      source.read(member.offset, {storage.get(), size});
+    read(member, {storage.get(), size}, prefix + path);
     return FileBytes{{storage.get(), size}, storage};
   };
 }
@@ -247,6 +240,11 @@ class FolderWalk {
 };
 
 }  // namespace
+
+std::string FileTree::first_bytes(const std::string& path, size_t limit) const {
+  const FileBytes file = read(path, limit);
+  return {reinterpret_cast<const char*>(file.bytes.data()), std::min(file.bytes.size(), limit)};
+}
 
 bool is_zip_or_tar(const fs::path& path) {
   if (!fs::is_regular_file(path)) return false;

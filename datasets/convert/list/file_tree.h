@@ -27,6 +27,12 @@ struct FileTree {
   std::vector<SkippedFile> skipped;        ///< hidden files, devices, link loops and replaced members
   /// Returns at least the first `limit` bytes of a file, or all of it. Thread-safe. Throws Error(kData).
   std::function<FileBytes(const std::string& path, size_t limit)> read;
+  std::string encoding = {};  ///< of the paths that are not UTF-8, if the archive's format states one
+
+  /// Returns up to `limit` bytes of a file. Throws like `read`.
+  std::string first_bytes(const std::string& path, size_t limit) const;
+  /// Returns the encoding of the paths that are not UTF-8, given the value of --encoding; empty if it is unknown.
+  const std::string& path_encoding(const std::string& stated) const { return stated.empty() ? encoding : stated; }
 };
 
 /// Returns true if `path` is a file that starts like, or is named like, a zip or tar archive.

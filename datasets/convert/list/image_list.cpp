@@ -187,7 +187,8 @@ Findings shared_group_warnings(const std::set<uint64_t>& train, std::set<uint64_
   const auto shared = std::ranges::count_if(test, [&](uint64_t group) { return train.contains(group); });
   if (shared == 0) return {};
   return {{Finding::kSplitsOverlap, fmt::format("{} of the {} patients (groups) in the given test split are in both "
-                                                "splits, so scores and audits are too optimistic",
+                                                "splits, so scores and audits are too optimistic; move each to one "
+                                                "split, or leave the splits out of the pattern or table",
                                                 shared, test.size())}};
 }
 

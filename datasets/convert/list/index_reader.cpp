@@ -37,8 +37,11 @@ std::optional<size_t> condition_column(const Table& table) {
 /// Finds the files that the cells of an index name.
 class IndexPaths {
  public:
-  IndexPaths(const Table& table, size_t key, const FileTree& tree, bool follows_links)
-      : table_(table), tree_(tree), follows_links_(follows_links) {
+  IndexPaths(const Table& table, size_t key, const FileTree& tree, const ListOptions& options)
+      : table_(table),
+        tree_(tree),
+        follows_links_(options.follow_links),
+        encoding_(tree.path_encoding(options.encoding)) {
     has_paths_ = std::ranges::any_of(table.rows, [&](const auto& row) { return !find_path(row[key]).empty(); });
   }
 
@@ -82,9 +85,9 @@ class IndexPaths {
     if (is_unlisted()) {
       std::error_code ignored;
       if (fs::is_regular_file(tree_.prefix + path, ignored)) return path;
-      // Only a path beyond ASCII may be spelled differently on disk, and so is worth listing the folder.
+      // Only a path beyond ASCII, or a percent-encoded one, may be spelled differently on disk.
       const bool is_ascii = std::ranges::all_of(path, [](unsigned char c) { return c < 0x80; });
-      if (is_ascii) return {};
+      if (is_ascii && !path.contains('%')) return {};
     }
     const FileFinder::Found found = finder().at(path);
     return found.size() == 1 ? paths_[found[0]] : "";
@@ -95,12 +98,13 @@ class IndexPaths {
     if (finder_) return *finder_;
     for (const auto& file : is_unlisted() ? open_file_tree(tree_.prefix + ".").files : tree_.files)
       paths_.push_back(file.path);
-    return finder_.emplace(paths_, fs::path(table_.name).filename());
+    return finder_.emplace(paths_, fs::path(table_.name).filename(), encoding_);
   }
 
   const Table& table_;
   const FileTree& tree_;
   const bool follows_links_;
+  const std::string encoding_;
   bool has_paths_ = false;
   std::vector<std::string> paths_;
   std::optional<FileFinder> finder_;
@@ -162,7 +166,7 @@ class RowFileResolver {
         columns_(columns),
         options_(options),
         index_(index),
-        paths_(table, columns.images[0], index.tree, options.follow_links) {}
+        paths_(table, columns.images[0], index.tree, options) {}
 
   /// Sets the files of `row` from row `i` of the table. Returns false if one is missing and the row is skipped.
   bool resolve(size_t i, IndexRow& row) {

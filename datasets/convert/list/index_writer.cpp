@@ -15,6 +15,7 @@
 #include "datasets/convert/list/path_words.h"
 #include "datasets/convert/list/table.h"
 #include "datasets/io/csv_cell.h"
+#include "datasets/io/encoding.h"
 #include "datasets/parallel.h"
 #include "engine/text.h"
 
@@ -48,7 +49,8 @@ std::string classes_to_keep(const Index& index) {
   const auto is_plain = [](const std::string& name) {
     return cell_value(name) == name && !may_mark_missing_label(name) && name.find_first_of(".,;|[\r\n") == name.npos;
   };
-  return labels.empty() || (names == sorted && std::ranges::all_of(names, is_plain)) ? "" : json_text(names);
+  const bool are_clear = names == sorted && std::ranges::all_of(names, is_plain) && class_doubts(names).empty();
+  return labels.empty() || are_clear ? "" : json_text(names);
 }
 
 }  // namespace
@@ -107,7 +109,7 @@ std::string index_text(const Index& index, const std::string& folder, const std:
   const auto path = [&](const std::string& file) {
     if (file.empty()) return file;
     const char* const guard = (folder + file).starts_with(' ') ? "./" : "";  // Reading trims leading spaces.
-    return as_utf8(guard + folder + file);
+    return decoded_name(guard + folder + file, index.tree.encoding);
   };
   add_column("file_name", [&](const IndexRow& row) { return path(row.file); });
   size_t contrasts = 0;

@@ -202,7 +202,7 @@ IndexRow read_row_or_doubt(const Table& table, const TableColumns& columns, size
 Rows match_table(Table& table, const TableRequest& request, const ListOptions& options, const Paths& images,
                  Index& index) {
   const std::string path = request.is_in_tree ? request.path : "";
-  const FileFinder finder(images, path);
+  const FileFinder finder(images, path, index.tree.path_encoding(options.encoding));
   number_columns_if_headerless(table, finder);
   const std::optional<KeyColumn> key = key_column(table, finder, request.label);
   if (!key) fail(ErrorCode::kData, "expected a column in {} that names the images, such as {}", table.name, images[0]);
@@ -234,7 +234,7 @@ Rows match_table(Table& table, const TableRequest& request, const ListOptions& o
   if (index.unread_split_column.empty()) index.unread_split_column = columns.unread_split_column();
   if (!unmatched.empty())
     index.findings.push_back(
-        {Finding::kUnreadTable,
+        {Finding::kLeftOut,
          fmt::format("{} of the {} rows of a table have no image file", unmatched.size(), table.rows.size()),
          unmatched.front()});
   return rows;
@@ -280,7 +280,7 @@ void copy_cells(std::map<int32_t, IndexRow> rows, Index& index) {
     return std::ranges::any_of(rows, [&](const auto& entry) { return test(entry.second); });
   };
   const bool with_labels = any_row([](const IndexRow& row) { return !row.label.empty(); });
-  const bool with_splits = !index.has(&IndexRow::split) &&
+  const bool with_splits = !index.has_test_split() &&
                            any_row([](const IndexRow& row) { return is_held_out(row.split); }) &&
                            any_row([](const IndexRow& row) { return row.split.starts_with("train"); });
   for (int32_t i = 0; i < std::ssize(index.rows); ++i) {

@@ -2,9 +2,14 @@
 
 #include <algorithm>
 #include <map>
+#include <ranges>
 #include <set>
 
 #include "datasets/class_names.h"
+#include "datasets/convert/list/path_pattern.h"
+#include "datasets/io/encoding.h"
+#include "engine/text.h"
+#include "kernels/error.h"
 
 namespace agon {
 namespace {
@@ -34,16 +39,57 @@ void clear_missing_marks(Index& index) {
     if (may_mark_missing_label(row.label)) row.label.clear();
 }
 
+/// Decodes the `names` of classes or of sites if any of them is not UTF-8. They then come from paths in another
+/// encoding, in which a short name may be valid UTF-8 by chance.
+void decode_names(const std::vector<std::string*>& names, Index& index, const ListOptions& options) {
+  const auto foreign = std::ranges::find_if(names, [](const std::string* name) { return !is_utf8(*name); });
+  if (foreign == names.end()) return;
+  const std::string& encoding = index.tree.path_encoding(options.encoding);
+  if (encoding.empty()) {
+    index.findings.push_back({Finding::kLabels,
+                              "Some names of classes or sites are not UTF-8, and are percent-encoded; --encoding, such "
+                              "as cp1252, cp1251, gbk or cp932, decodes them",
+                              "such as " + decoded_name(**foreign, "")});
+    for (std::string* name : names) *name = decoded_name(*name, "");
+    return;
+  }
+  for (std::string* name : names) {
+    const ConvertedText converted = convert_text(*name, encoding, "UTF-8");
+    if (!converted.is_complete)
+      fail(ErrorCode::kData, "the name {} in {} is neither UTF-8 nor {}; pass its encoding as --encoding",
+           decoded_name(*name, ""), index.tree.name, encoding);
+    *name = normalized_name(converted.text);
+  }
+}
+
+void decode_classes_and_sites(Index& index, const ListOptions& options) {
+  std::vector<std::string*> classes;
+  std::vector<std::string*> sites;
+  for (std::string& name : index.class_names) classes.push_back(&name);
+  for (IndexRow& row : index.rows) {
+    classes.push_back(&row.label);
+    sites.push_back(&row.site);
+  }
+  decode_names(classes, index, options);
+  decode_names(sites, index, options);
+}
+
 }  // namespace
 
 void settle_labels(Index& index, const ListOptions& options) {
+  decode_classes_and_sites(index, options);
   const bool lists_classes = !index.class_names.empty() && !index.layouts.contains(Layout::kClassFolders);
   if (lists_classes || !options.classes.empty() || options.reads_generated_samples) return;
-  if (index.layouts.contains(Layout::kTable) || index.layouts.contains(Layout::kShards)) clear_missing_marks(index);
+  const bool are_typed = index.layouts.contains(Layout::kTable) || index.layouts.contains(Layout::kShards);
+  if (are_typed) clear_missing_marks(index);
   const std::map<std::string, std::string> respelled = respelled_labels(label_counts(index), index.findings);
   for (IndexRow& row : index.rows)
     if (const auto usual = respelled.find(row.label); usual != respelled.end()) row.label = usual->second;
   std::erase_if(index.class_names, [&](const std::string& name) { return respelled.contains(name); });
+  const bool has_class_folders = !index.class_pattern.empty() || PathPattern(options.images).has(PathPattern::kClass);
+  if (!are_typed || has_class_folders) return;
+  const auto labels = label_counts(index) | std::views::keys | std::ranges::to<std::vector>();
+  for (const std::string& doubt : class_doubts(labels)) index.findings.push_back({Finding::kDoubtfulLabels, doubt});
 }
 
 }  // namespace agon

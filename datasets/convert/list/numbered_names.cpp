@@ -1,35 +1,11 @@
 #include "datasets/convert/list/numbered_names.h"
 
 #include <algorithm>
-#include <map>
 #include <unordered_map>
 
-#include "datasets/held_out.h"
 #include "engine/text.h"
 
 namespace agon {
-namespace {
-
-/// Numbers the guessed groups of `rows` as those of another draw if their hashes would hold out no image. That happens
-/// to a third of the datasets with ten patients.
-void draw_until_held_out(std::vector<IndexRow>& rows) {
-  constexpr int kMaxDraws = 100;
-  std::map<std::string, int64_t> sizes;
-  for (const IndexRow& row : rows)
-    if (!row.guessed_group.empty()) ++sizes[row.guessed_group];
-  for (int draw = 0; draw < kMaxDraws; ++draw) {
-    const std::string suffix = draw == 0 ? "" : fmt::format(" draw {}", draw);
-    int64_t held = 0;
-    for (const auto& [group, size] : sizes)
-      if (tenth_of(group_key({.guessed_group = group + suffix})) == 0) held += size;
-    if (held < 2 || (draw > 0 && 4 * held > std::ssize(rows))) continue;
-    for (IndexRow& row : rows)
-      if (!row.guessed_group.empty()) row.guessed_group += suffix;
-    return;
-  }
-}
-
-}  // namespace
 
 std::string numbered_word(std::string_view name, const Words& counted) {
   const Words words = words_of(name);
@@ -52,7 +28,6 @@ void group_numbered_patients(Index& index) {
   for (IndexRow& row : index.rows)
     if (std::string patient = numbered_word(stem_of(row.file), kPatientWords); !patient.empty())
       row.guessed_group = std::move(patient);
-  draw_until_held_out(index.rows);
   index.findings.push_back({Finding::kLayout,
                             "The file names number patients, whose images stay on one side of the held-out split",
                             "such as " + index.rows.front().file});

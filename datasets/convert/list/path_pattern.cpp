@@ -2,7 +2,6 @@
 
 #include "datasets/class_names.h"
 #include "datasets/convert/list/path_words.h"
-#include "datasets/convert/list/table.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 
@@ -151,7 +150,7 @@ class PathPattern::Search {
   int64_t steps_ = 0;
 };
 
-PathPattern::PathPattern(const std::string& text) : text_(normalized_name(as_utf8(text))) {
+PathPattern::PathPattern(const std::string& text) : text_(normalized_name(text)) {
   if (text.empty()) return;
   for (const std::string_view alternative : split_unescaped(text_, '|')) add_alternative(alternative);
   if (included_.empty()) add_alternative("**");
@@ -216,7 +215,7 @@ PathPattern::Token PathPattern::parse_braces(std::string_view inside) const {
 
 std::optional<PathPattern::Match> PathPattern::match(const std::string& path) const {
   const bool is_ascii = std::ranges::all_of(path, [](unsigned char c) { return c < 0x80; });
-  const std::string spelled = is_ascii ? path : normalized_name(as_utf8(path));
+  const std::string spelled = is_ascii ? path : normalized_name(path);
   const std::string_view without_suffix = without_image_suffix(spelled);
   const auto search = [&](const Tokens& tokens) {
     Search found(tokens, without_suffix);

@@ -265,13 +265,6 @@ size_t Table::require(const std::string& wanted) const {
 std::string Table::column_list() const { return fmt::format("{:.500}", format_list(columns)); }
 std::string Table::place(size_t row) const { return fmt::format("row {} of {}", numbers[row], name); }
 
-std::string as_utf8(const std::string& text) {
-  const bool is_plain = std::ranges::all_of(text, [](unsigned char c) { return c < 0x80; });
-  if (is_plain || is_utf8(text)) return text;
-  const ConvertedText windows = convert_text(text, "WINDOWS-1252", "UTF-8");
-  return windows.is_complete ? windows.text : convert_text(text, "LATIN1", "UTF-8").text;  // It has all 256 bytes.
-}
-
 bool is_table_name(std::string_view path) {
   const std::string lower = "/" + ascii_lower(path);
   return lower.ends_with(".csv") || lower.ends_with(".tsv") || lower.ends_with(".jsonl") ||

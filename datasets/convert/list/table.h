@@ -33,8 +33,6 @@ struct Table {
   std::string place(size_t row) const;
 };
 
-/// Returns the name of a file if it is UTF-8, and else converts it from Windows-1252.
-std::string as_utf8(const std::string& text);
 /// Returns true if `path` has the suffix of a CSV, TSV or JSON Lines file, or is a dataset.json.
 bool is_table_name(std::string_view path);
 /// Returns true if `path` is named like the list of a split's images, such as train.txt or test_list.txt.

@@ -54,6 +54,7 @@ class BestMatches {
 AGON_WITH_POPCOUNT void compare_with_all(std::span<const uint64_t> hashes, std::span<const uint64_t> queries,
                                          const std::function<bool(int64_t)>& skips, BestMatches& best) {
   for (int64_t image = 0; image < std::ssize(hashes); ++image)
+#pragma GCC unroll 8
     for (size_t query = 0; query < queries.size(); ++query)
       if (const int distance = std::popcount(hashes[image] ^ queries[query]); distance <= best.limit()) [[unlikely]]
         if (!skips(image)) best.add({distance, image, query});

@@ -90,7 +90,8 @@ RawSource stored(RawSource source, const StoreSplits& store) {
 /// Divides `all` into a training and a test split again, now with near duplicates kept together. `first` is the earlier
 /// division by `chosen`, whose decoded pixels are reused. Returns nullopt if no test split of a useful size results, as
 /// for the frames of a single video.
-std::optional<RawSource> divided_again(RawSplit all, const std::vector<bool>& chosen, const RawSource& first) {
+std::optional<RawSource> divided_again(RawSplit all, const std::vector<bool>& chosen, const RawSource& first,
+                                       DuplicateSearch search) {
   std::vector<int32_t> places;  // each image's index in its split of `first`
   int32_t train_count = 0;
   int32_t test_count = 0;
@@ -100,8 +101,8 @@ std::optional<RawSource> divided_again(RawSplit all, const std::vector<bool>& ch
   };
   // With only a few large clusters of duplicates, hash bucket 0 may be empty or huge, so try each bucket in turn.
   for (int tenth = 0; tenth < 10; ++tenth) {
-    const std::vector<bool> held =
-        keep_near_duplicates_together(all, split_keys(all), [&](uint64_t key) { return tenth_of(key) == tenth; });
+    const std::vector<bool> held = keep_near_duplicates_together(
+        all, split_keys(all), [&](uint64_t key) { return tenth_of(key) == tenth; }, search);
     const int64_t count = std::ranges::count(held, true);
     const bool is_large_enough = count >= std::max<int64_t>(2, first.test->count / 2);
     if (is_large_enough && 2 * count <= all.count) return divided(all, held);
@@ -113,7 +114,9 @@ std::optional<RawSource> divided_again(RawSplit all, const std::vector<bool>& ch
 RawSource with_given_splits(RawSource source, const StoreSplits& store) {
   source = stored(std::move(source), store);
   // Without a store, the search would decode all images just for this warning.
-  if (source.test && store) report_findings(source.train, find_near_duplicates(source.train, *source.test).warnings());
+  if (source.test && store)
+    report_findings(source.train,
+                    find_near_duplicates(source.train, *source.test, DuplicateSearch::kShifted).warnings());
   return source;
 }
 
@@ -126,9 +129,11 @@ void name_classes_by_labels(RawSplit& all) {
 /// Returns `all` with the `chosen` images as its test split, or with others if the chosen ones have near duplicates
 /// among the training images. `class_pattern` is RawSource::class_pattern.
 RawSource with_new_test_split(const RawSplit& all, const std::vector<bool>& chosen, const std::string& class_pattern,
-                              const StoreSplits& store) {
+                              const SplitOptions& options, const StoreSplits& store) {
+  const DuplicateSearch first_search =
+      options.split_version == 1 ? DuplicateSearch::kCentered : DuplicateSearch::kShifted;
   RawSource splits = stored(divided(all, chosen), store);
-  NearDuplicates duplicates = find_near_duplicates(splits.train, *splits.test);
+  NearDuplicates duplicates = find_near_duplicates(splits.train, *splits.test, first_search);
   // If most held-out images have a near duplicate in another class, the classes may be versions of the same images.
   const bool classes_seem_versions = duplicates.relabeled > 4 && 3 * duplicates.relabeled > 2 * duplicates.examined;
   if (classes_seem_versions && !class_pattern.empty() && has_multiples_of_one_class(all))
@@ -137,31 +142,35 @@ RawSource with_new_test_split(const RawSplit& all, const std::vector<bool>& chos
 
   // Splitting again searches for all held-out images. If only a sample was examined, two hits are not worth that.
   const int64_t tolerated = duplicates.examined == splits.test->count ? 0 : 2;
+  const bool has_shifted_copies = options.split_version > 1 && 10 * duplicates.shifted > duplicates.found;
+  const DuplicateSearch search = has_shifted_copies ? DuplicateSearch::kThorough : DuplicateSearch::kCentered;
   if (duplicates.found > tolerated)
-    if (const std::optional<RawSource> better = divided_again(all, chosen, splits)) {
+    if (const std::optional<RawSource> better = divided_again(all, chosen, splits, search)) {
       splits = stored(*better, store);
-      duplicates = find_near_duplicates(splits.train, *splits.test);
-      report_findings(splits.train, {{Finding::kLayout,
-                                      "Near duplicates stay on one side of the held-out split if they were found; "
-                                      "shifted or cropped ones may be missed"}});
+      duplicates = find_near_duplicates(splits.train, *splits.test, first_search);
+      report_findings(
+          splits.train,
+          {{Finding::kLayout, "Near duplicates stay on one side of the held-out split as far as they were found"}});
     }
 
   report_findings(splits.train, duplicates.warnings());
-  if (classes_seem_versions) report_findings(splits.train, {{Finding::kDoubtfulLabels, kVersionsAsClasses}});
+  if (classes_seem_versions)
+    report_findings(splits.train, {{Finding::kLabels, "Most images have a near duplicate in another class."}});
   check_split(splits.train, *splits.test);
   return splits;
 }
 
 }  // namespace
 
-DataSource in_memory_with_test(RawSource& raw) {
+DataSource in_memory_with_test(RawSource& raw, SplitOptions options) {
+  options.hold_out = true;
   // hold_out() decodes the splits through this callback, whose last call gets the final ones.
   DataSource decoded;
   const auto store_in_memory = [&](const RawSource& splits) {
     decoded = in_memory(splits);
     return decoded;
   };
-  raw = hold_out(std::move(raw), {}, store_in_memory);
+  raw = hold_out(std::move(raw), options, store_in_memory);
   decoded.train.add_findings(raw.train.findings);  // Those about near duplicates were made after decoding.
   return decoded;
 }
@@ -172,14 +181,14 @@ RawSource hold_out(RawSource source, const SplitOptions& options, const StoreSpl
   if (!wants_split) return with_given_splits(std::move(source), store);
 
   all.keys = [keys = split_keys(all)] { return keys; };  // Compute the keys only once.
-  const std::vector<bool> chosen = held_out_mask(all);
+  const std::vector<bool> chosen = held_out_mask(all, /*redraws=*/options.split_version > 1);
   if (chosen.empty()) {
     warn_about_split(
         all, "it has too few distinct images or patients to hold any out: scores are computed on training images");
     return with_given_splits(std::move(source), store);
   }
   name_classes_by_labels(all);  // The highest label may end up in only one of the splits.
-  return with_new_test_split(all, chosen, source.class_pattern, store);
+  return with_new_test_split(all, chosen, source.class_pattern, options, store);
 }
 
 std::map<std::string, RawSplit> split_by_site(const RawSplit& all) {

@@ -27,7 +27,7 @@ RawSource hold_out(RawSource source, const SplitOptions& options = {}, const Sto
 /// Divides the images by Annotations::sites, and returns the part of each site by its name. Omits sites without images.
 std::map<std::string, RawSplit> split_by_site(const RawSplit& all);
 
-/// Applies hold_out() to `raw`, and returns it in memory.
-DataSource in_memory_with_test(RawSource& raw);
+/// Applies hold_out() to `raw`, whatever options.hold_out says, and returns it in memory.
+DataSource in_memory_with_test(RawSource& raw, SplitOptions options);
 
 }  // namespace agon

@@ -13,6 +13,7 @@
 #include <span>
 #include <tuple>
 #include <unordered_map>
+#include <utility>
 
 #include "datasets/convert/split/hash_index.h"
 #include "datasets/parallel.h"
@@ -24,10 +25,19 @@ namespace {
 
 constexpr int kSide = 32;   // side of a thumbnail, in pixels
 constexpr int kPatch = 24;  // side of the central patch, which leaves a margin for small shifts and rotations
-constexpr size_t kCandidates = 4;
 // The largest Distance between near duplicates. At most 2% of unrelated digits, X-rays, faces and cells are this close
 // to another image.
 constexpr float kMaxDistance = 0.08f;
+
+/// Holds the parameters of a DuplicateSearch.
+struct Effort {
+  size_t candidates;  // images that are aligned with a query
+  int shifts;         // in each direction, from -kMaxShift to kMaxShift
+  bool mirrors;       // shifted and cropped poses are also mirrored
+};
+constexpr Effort kEfforts[] = {{4, 0, false}, {4, 5, false}, {12, 7, true}};
+constexpr float kMaxShift = 3.3f;  // pixels of a thumbnail
+constexpr float kCropZoom = 1.19f;
 
 using Thumbnail = std::array<float, kSide * kSide>;
 using Patch = std::array<float, kPatch * kPatch>;
@@ -41,7 +51,14 @@ Thumbnail thumbnail_of(const RawSplit& data, int64_t index) {
   const auto box = [](int64_t i, int64_t size) {
     return std::pair(i * size / kSide, ((i + 1) * size + kSide - 1) / kSide);
   };
+  int lefts[kSide], widths[kSide];
+  for (int x = 0; x < kSide; ++x) {
+    const auto [left, right] = box(x, W);
+    lefts[x] = static_cast<int>(left);
+    widths[x] = static_cast<int>(right - left);
+  }
   Thumbnail thumbnail;
+  float boxes[kSide];          // sums over the boxes of one thumbnail row
   std::vector<float> sums(W);  // column sums over the source rows of one thumbnail row
   for (int y = 0; y < kSide; ++y) {
     const auto [top, bottom] = box(y, H);
@@ -63,11 +80,12 @@ Thumbnail thumbnail_of(const RawSplit& data, int64_t index) {
           add(image.get() + offset);
       }
     for (int x = 0; x < kSide; ++x) {
-      const auto [left, right] = box(x, W);
       float sum = 0;
-      for (int64_t i = left; i < right; ++i) sum += sums[i];
-      thumbnail[y * kSide + x] = sum / static_cast<float>((bottom - top) * (right - left));
+      for (int i = lefts[x]; i < lefts[x] + widths[x]; ++i) sum += sums[i];
+      boxes[x] = sum;
     }
+    const auto height = static_cast<int>(bottom - top);
+    for (int x = 0; x < kSide; ++x) thumbnail[y * kSide + x] = boxes[x] / static_cast<float>(height * widths[x]);
   }
   return thumbnail;
 }
@@ -285,17 +303,75 @@ float aligned_distance(const Thumbnail& query, Pose& pose, const Patch& original
   return best;
 }
 
+/// Gives the cells of upright patches of a thumbnail, from its summed-area table.
+class SummedAreas {
+ public:
+  explicit SummedAreas(const Thumbnail& image) {
+    // The image is extended by its edges, as in patch_of().
+    const auto inside = [](int i) { return std::clamp(i - kBorder, 0, kSide - 1); };
+    for (int y = 0; y + 1 < kSize; ++y) {
+      double row = 0;
+      for (int x = 0; x + 1 < kSize; ++x) {
+        row += image[inside(y) * kSide + inside(x)];
+        sums_[y + 1][x + 1] = sums_[y][x + 1] + row;
+      }
+    }
+  }
+
+  /// Returns about cells_of(patch_of(image, pose)), times a constant, for a pose without angle and mirroring.
+  Cells cells_at(const Pose& pose) const {
+    const auto edge = [&](float shift, int i) { return kBorder + kSide / 2.f + shift + 3 * pose.zoom * (i - 4); };
+    double corners[9][9];
+    for (int i = 0; i < 9; ++i)
+      for (int j = 0; j < 9; ++j) corners[i][j] = sum_up_to(edge(pose.y, i), edge(pose.x, j));
+    Cells cells;
+    for (int i = 0; i < 8; ++i)
+      for (int j = 0; j < 8; ++j)
+        cells[i * 8 + j] =
+            static_cast<float>(corners[i + 1][j + 1] - corners[i + 1][j] - corners[i][j + 1] + corners[i][j]);
+    return cells;
+  }
+
+ private:
+  static constexpr int kBorder = 4, kSize = kSide + 2 * kBorder + 1;
+
+  double sum_up_to(float y, float x) const {
+    const int row = static_cast<int>(y), column = static_cast<int>(x);
+    const auto along_row = [&](const double* at) { return at[column] + (x - column) * (at[column + 1] - at[column]); };
+    const double upper = along_row(sums_[row]);
+    return upper + (y - row) * (along_row(sums_[row + 1]) - upper);
+  }
+
+  double sums_[kSize][kSize] = {};
+};
+
 /// Holds the hashes of an image in several poses.
 struct PoseHashes {
   /// Hashes `image` in all eight rotations and reflections, both as it is and moved by each of kSteps in either
-  /// direction.
-  explicit PoseHashes(const Thumbnail& image) {
+  /// direction. Then adds the larger shifts and the crops of `effort`.
+  PoseHashes(const Thumbnail& image, const Effort& effort) {
     add_symmetries(image, {});
     for (const auto& [member, step] : kSteps)
       for (const float sign : {-1.f, 1.f}) {
         Pose moved;
         moved.*member += sign * step;
         add_symmetries(image, moved);
+      }
+    add_shifts_and_crops(image, effort);
+  }
+  void add_shifts_and_crops(const Thumbnail& image, const Effort& effort) {
+    const SummedAreas areas(image);
+    const auto shift = [&](int i) { return kMaxShift * (2.f * i / (effort.shifts - 1) - 1); };
+    for (const float zoom : {1 / kCropZoom, 1.f, kCropZoom})
+      for (int i = 0; i < effort.shifts * effort.shifts; ++i) {
+        Pose pose{.zoom = zoom, .x = shift(i % effort.shifts), .y = shift(i / effort.shifts)};
+        const Cells cells = areas.cells_at(pose);
+        poses.push_back(pose);
+        hashes.push_back(hash_of(cells));
+        if (!effort.mirrors) continue;
+        pose.mirror = -1;
+        poses.push_back(pose);
+        hashes.push_back(hash_of(mirrored(cells)));
       }
   }
   void add_symmetries(const Thumbnail& image, Pose pose) {
@@ -315,12 +391,23 @@ struct PoseHashes {
   std::vector<uint64_t> hashes;  // one for each pose
 };
 
+/// Describes a near duplicate of a query.
+struct Found {
+  int64_t image;
+  Pose pose;  // at which the query matches it
+
+  bool is_shifted_or_cropped() const { return std::hypot(pose.x, pose.y) > 1.5f || std::abs(pose.zoom - 1) > 0.08f; }
+};
+
 /// Searches the images of a split for near duplicates of query images.
 class Search {
  public:
   /// Hashes all `images`. `queries` is the expected number of calls to find().
-  Search(const RawSplit& images, int64_t queries)
-      : images_(images), checksums_(images.count), index_(hash_all(), queries) {}
+  Search(const RawSplit& images, int64_t queries, DuplicateSearch search)
+      : images_(images),
+        effort_(kEfforts[std::to_underlying(search)]),
+        checksums_(images.count),
+        index_(hash_all(), queries) {}
 
   /// Returns the checksum of an image's thumbnail. Exact copies have the same one, and so the same near duplicates.
   uint64_t checksum(int64_t image) const { return checksums_[image]; }
@@ -329,20 +416,20 @@ class Search {
     ParallelPass("searching for near duplicates in " + images_.name, count).run(count, work);
   }
 
-  /// Returns the indices of up to kCandidates near duplicates of `query`, ignoring the images for which `skips` is
+  /// Returns up to Effort::candidates near duplicates of `query`, ignoring the images for which `skips` is
   /// true. The candidates with the nearest hashes are aligned with `query`, and count if they differ only by noise or
   /// share its fine texture. With `is_lenient`, a larger distance suffices if the other candidates are much farther.
-  std::vector<int64_t> find(const Thumbnail& query, bool is_lenient, const std::function<bool(int64_t)>& skips) const {
-    const PoseHashes query_hashes(query);
+  std::vector<Found> find(const Thumbnail& query, bool is_lenient, const std::function<bool(int64_t)>& skips) const {
+    const PoseHashes query_hashes(query, effort_);
     struct Undecided {
-      int64_t image;
+      Found match;
       float distance;
       float agreement;  // see texture_agreement()
     };
     std::vector<Undecided> undecided;  // They are judged once the farthest candidate is known.
-    std::vector<int64_t> found;
+    std::vector<Found> found;
     float farthest = 0;
-    for (const auto& [bits, image, pose_index] : index_.nearest(query_hashes.hashes, kCandidates, skips)) {
+    for (const auto& [bits, image, pose_index] : index_.nearest(query_hashes.hashes, effort_.candidates, skips)) {
       Pose pose = query_hashes.poses[pose_index];
       const Thumbnail whole = thumbnail_of(images_, image);
       const Patch original = patch_of(whole, {});
@@ -350,14 +437,14 @@ class Search {
       farthest = std::max(farthest, distance);
       if (distance > 3 * kMaxDistance) continue;
       if (differs_by_noise(query, pose, whole))
-        found.push_back(image);
+        found.push_back({image, pose});
       else
-        undecided.push_back({image, distance, texture_agreement(patch_of(query, pose), original)});
+        undecided.push_back({{image, pose}, distance, texture_agreement(patch_of(query, pose), original)});
     }
-    for (const auto& [image, distance, agreement] : undecided) {
+    for (const auto& [match, distance, agreement] : undecided) {
       const bool is_close_match = distance < kMaxDistance && agreement > 0.15f + 4 * distance;
       const bool stands_out = agreement > 0.2f && 3 * distance < farthest;
-      if (is_close_match || (is_lenient && stands_out)) found.push_back(image);
+      if (is_close_match || (is_lenient && stands_out)) found.push_back(match);
     }
     return found;
   }
@@ -376,6 +463,7 @@ class Search {
   }
 
   const RawSplit& images_;
+  const Effort effort_;
   std::vector<uint64_t> checksums_;
   const HashIndex index_;
 };
@@ -383,7 +471,7 @@ class Search {
 }  // namespace
 }  // namespace near_duplicates
 
-NearDuplicates find_near_duplicates(const RawSplit& train, const RawSplit& test) {
+NearDuplicates find_near_duplicates(const RawSplit& train, const RawSplit& test, DuplicateSearch kind) {
   using namespace near_duplicates;
   constexpr int64_t kMinSide = 16, kPairs = 1 << 20;
   const bool have_same_shape =
@@ -391,8 +479,8 @@ NearDuplicates find_near_duplicates(const RawSplit& train, const RawSplit& test)
   if (train.count == 0 || std::min(train.height, train.width) < kMinSide || !have_same_shape) return {};
   // Examine 64 to 128 evenly spaced test images: the fewer, the more training images there are to compare with.
   NearDuplicates result{.examined = std::min(test.count, std::clamp<int64_t>(kPairs / train.count, 64, 128))};
-  const Search search(train, result.examined);
-  std::vector<std::vector<int64_t>> originals(result.examined);
+  const Search search(train, result.examined, kind);
+  std::vector<std::vector<Found>> originals(result.examined);
   const auto index_of = [&](int64_t query) { return query * test.count / result.examined; };
   search.in_parallel(result.examined, [&](int64_t q) {
     originals[q] = search.find(thumbnail_of(test, index_of(q)), /*is_lenient=*/false, [](int64_t) { return false; });
@@ -401,12 +489,13 @@ NearDuplicates find_near_duplicates(const RawSplit& train, const RawSplit& test)
     if (originals[q].empty()) continue;
     if (result.found == 0) {  // The first pair is the example for the warning.
       result.test = index_of(q);
-      result.train = originals[q][0];
+      result.train = originals[q][0].image;
     }
     ++result.found;
-    result.crowded += originals[q].size() == kCandidates;
-    result.relabeled +=
-        !train.labels.empty() && !test.labels.empty() && train.labels[originals[q][0]] != test.labels[index_of(q)];
+    result.crowded += originals[q].size() >= 4;
+    result.shifted += std::ranges::any_of(originals[q], &Found::is_shifted_or_cropped);
+    result.relabeled += !train.labels.empty() && !test.labels.empty() &&
+                        train.labels[originals[q][0].image] != test.labels[index_of(q)];
   }
   return result;
 }
@@ -422,9 +511,10 @@ Findings NearDuplicates::warnings() const {
 }
 
 std::vector<bool> keep_near_duplicates_together(const RawSplit& all, const std::vector<uint64_t>& keys,
-                                                const std::function<bool(uint64_t key)>& holds_out) {
+                                                const std::function<bool(uint64_t key)>& holds_out,
+                                                DuplicateSearch kind) {
   using namespace near_duplicates;
-  const Search search(all, std::ranges::count_if(keys, holds_out));
+  const Search search(all, std::ranges::count_if(keys, holds_out), kind);
   std::vector<int64_t> parents;  // a union-find forest, whose roots have the smallest keys
   std::unordered_map<uint64_t, int64_t> first_with_key;
   for (const uint64_t key : keys) parents.push_back(first_with_key.try_emplace(key, parents.size()).first->second);
@@ -449,15 +539,15 @@ std::vector<bool> keep_near_duplicates_together(const RawSplit& all, const std::
       open.emplace_back(i, query->second);
     }
     if (queries.empty()) return held;
-    std::vector<std::vector<int64_t>> found(queries.size());
+    std::vector<std::vector<Found>> found(queries.size());
     search.in_parallel(std::ssize(queries), [&](int64_t q) {
       found[q] = search.find(thumbnail_of(all, queries[q]), /*is_lenient=*/true,
                              [&](int64_t i) { return parents[i] == parents[queries[q]]; });
     });
     for (const auto& [image, q] : open) {
       is_done[image] = found[q].empty();
-      for (const int64_t other : found[q]) {
-        const int64_t a = root(image), b = root(other);
+      for (const Found& other : found[q]) {
+        const int64_t a = root(image), b = root(other.image);
         parents[a] = parents[b] = keys[a] < keys[b] ? a : b;
       }
     }

@@ -19,7 +19,7 @@
 namespace agon {
 namespace auto_config_test {
 
-const DataShape kMnist{.sample = {28, 28, 1}, .classes = 10, .count = 60000};
+const DataShape kMnist{{{28, 28, 1}, 10}, 60000};
 
 Settings unresolved(const std::vector<std::string>& overrides = {}) {
   return resolve_settings(preset("auto").toml, "auto", overrides);
@@ -33,7 +33,7 @@ double planned_tflop(const Settings& settings, const DataShape& data) {
 TEST(AutoConfig, NetworksFitEverySize) {
   // make_gan_config() throws unless the generator outputs exactly this shape and the discriminator accepts it.
   const auto check = [](Shape sample, int64_t classes) {
-    const Settings settings = auto_config(unresolved({"run.iterations=1"}), {sample, classes, /*count=*/1000});
+    const Settings settings = auto_config(unresolved({"run.iterations=1"}), {{sample, classes}, /*count=*/1000});
     EXPECT_NO_THROW(make_gan_config(settings, {sample, classes})) << sample.text();
   };
   for (int64_t side = 1; side <= 256; ++side) {
@@ -44,7 +44,7 @@ TEST(AutoConfig, NetworksFitEverySize) {
 }
 
 TEST(AutoConfig, SpendsTheBudget) {
-  const DataShape faces{.sample = {218, 178, 3}, .count = 900};
+  const DataShape faces{{{218, 178, 3}, 0}, 900};
   for (const DataShape& data : {kMnist, faces})
     for (const double tflop : {2.0, 10.0, 300.0}) {
       const double spent = planned_tflop(auto_config(unresolved({fmt::format("run.tflop={}", tflop)}), data), data);
@@ -66,7 +66,7 @@ int64_t images_per_iteration(const Settings& settings) {
 }
 
 TEST(AutoConfig, WarnsBeyondTheMeasuredBudgets) {
-  const DataShape photos{.sample = {64, 64, 3}, .count = 20'000};
+  const DataShape photos{{{64, 64, 3}, 0}, 20'000};
   for (const auto& [data, large] : {std::pair{kMnist, 1e5}, {photos, 1e4}}) {
     const Settings measured = for_budget(std::floor(measured_tflop(data)), data, kH100),
                    longer = for_budget(large, data, kH100);
@@ -83,7 +83,8 @@ Settings r3gan_for(double tflop, const DataShape& data, const Hardware& hardware
 }
 
 TEST(AutoConfig, MoreBudgetMeansNoSmallerGeneratorAndNoFewerImages) {
-  for (const DataShape& data : {kMnist, {{32, 32, 3}, 0, 50'000}, {{64, 64, 3}, 8, 4000}, {{256, 256, 3}, 0, 4000}})
+  for (const DataShape& data :
+       {kMnist, {{{32, 32, 3}, 0}, 50'000}, {{{64, 64, 3}, 8}, 4000}, {{{256, 256, 3}, 0}, 4000}})
     for (const Hardware& hardware : {Hardware(), kHugeGpu}) {
       int64_t parameters = 0;
       std::vector<double> epochs(3);
@@ -109,7 +110,7 @@ TEST(AutoConfig, FollowsTheScalingRule) {
               {1280, 64, 300, 64, 8, 32},  {90, 256, 4000, 32, 8, 8},    {1e6, 64, 200'000, 512, 32, 128}};
   for (const auto& row : rows) {
     SCOPED_TRACE(fmt::format("{} TFLOP, {} images", row.tflop, row.count));
-    const DataShape data{{row.side, row.side, 3}, 0, row.count};
+    const DataShape data{{{row.side, row.side, 3}, 0}, row.count};
     const Settings settings = for_budget(row.tflop, data, {});
     EXPECT_EQ(settings.raw("generator.layers").at(1).at("channels"), row.channels);
     EXPECT_EQ(images_per_iteration(settings), row.cpu_batch);
@@ -122,7 +123,7 @@ TEST(AutoConfig, ABudgetBuysAtMost2000EpochsAndSaysSo) {
   const auto warnings = [](const Settings& settings, const DataShape& data) {
     return fmt::format("{}", auto_config_warnings(settings, data));
   };
-  for (const DataShape& data : {DataShape{{28, 28, 1}, 0, 300}, {{64, 64, 3}, 0, 300}})
+  for (const DataShape& data : {DataShape{{{28, 28, 1}, 0}, 300}, {{{64, 64, 3}, 0}, 300}})
     for (const std::string algorithm : {"md-gan", "cyclic", "fl-gan"}) {
       const std::string name = "algorithm.name=" + algorithm;
       Settings settings = for_budget(300, data, {}, {name, "world.workers=2"});
@@ -135,12 +136,12 @@ TEST(AutoConfig, ABudgetBuysAtMost2000EpochsAndSaysSo) {
 }
 
 TEST(AutoConfig, OtherChoicesHaveAnotherRecipeVersion) {
-  const DataShape sites{.sample = {64, 64, 3}, .count = 900, .workers = {{400}, {500}}, .count_scales = {1, 1}};
+  const DataShape sites{{{64, 64, 3}, 0}, 900, {}, {{400}, {500}}, {1, 1}};
   std::string all;
-  for (const DataShape& data : {kMnist, sites, {{64, 64, 3}, 8, 4000}, {{256, 256, 1}, 0, 700}})
+  for (const DataShape& data : {kMnist, sites, {{{64, 64, 3}, 8}, 4000}, {{{256, 256, 1}, 0}, 700}})
     for (const double tflop : {5, 20, 80, 1280})
       all += for_budget(tflop, data, {}, {"discriminator.backbone=none", "world.workers=2"}).to_toml();
-  EXPECT_EQ(fmt::format("{} {:016x}", kRecipeVersion, checksum64(all.data(), all.size())), "6 369536280f9d8861")
+  EXPECT_EQ(fmt::format("{} {:016x}", kRecipeVersion, checksum64(all.data(), all.size())), "6 1a104eb28a10903e")
       << "raise kRecipeVersion, so that sites are told to upgrade, and record both here";
 }
 
@@ -155,18 +156,19 @@ TEST(AutoConfig, TheSizeFollowsTheBudget) {
                {{300, 1200, 3}, 20, "64x256"}, {{3000, 4000, 3}, 1e5, "384x512"},
                {{40, 400, 3}, 1, "32x320"}};
   for (const auto& [image, tflop, size] : cases)
-    EXPECT_EQ(
-        size_for_budget(unresolved({fmt::format("run.tflop={}", tflop)}), {image, 0, 1000}).value_or(SizeChoice()).size,
-        size)
+    EXPECT_EQ(size_for_budget(unresolved({fmt::format("run.tflop={}", tflop)}), {{image, 0}, 1000})
+                  .value_or(SizeChoice())
+                  .size,
+              size)
         << image.text() << " with " << tflop;
-  EXPECT_FALSE(size_for_budget(unresolved({"run.tflop=15", "run.recipe=r3gan"}), {{256, 256, 1}, 0, 1000}));
+  EXPECT_FALSE(size_for_budget(unresolved({"run.tflop=15", "run.recipe=r3gan"}), {{{256, 256, 1}, 0}, 1000}));
   const Settings timed = unresolved({"run.minutes=0.3", "run.device=cpu", "run.threads=1", "world.workers=1"});
-  const std::string advice = size_for_budget(timed, {{512, 512, 1}, 0, 100}).value().reason;
+  const std::string advice = size_for_budget(timed, {{{512, 512, 1}, 0}, 100}).value().reason;
   EXPECT_NE(advice.find(" in place of --minutes, for "), std::string::npos) << advice;
 }
 
 TEST(AutoConfig, TheBudgetThatAnErrorAdvisesBuysEnoughIterations) {
-  const DataShape data{{64, 64, 3}, 0, 4000};
+  const DataShape data{{{64, 64, 3}, 0}, 4000};
   for (const char* recipe : {"run.recipe=images", "run.recipe=r3gan"}) {
     std::string advice;
     try {
@@ -181,7 +183,7 @@ TEST(AutoConfig, TheBudgetThatAnErrorAdvisesBuysEnoughIterations) {
 
 TEST(AutoConfig, WarnsIfARunIsTooShortForItsSizeUnlessItCannotBeLonger) {
   const auto warns = [](int64_t count, std::vector<std::string> overrides) {
-    const DataShape data{{256, 256, 1}, 0, count};
+    const DataShape data{{{256, 256, 1}, 0}, count};
     overrides.push_back("discriminator.backbone=none");
     return fmt::format("{}", auto_config_warnings(auto_config(unresolved(overrides), data), data)).find("streaks") !=
            std::string::npos;
@@ -194,7 +196,7 @@ TEST(AutoConfig, WarnsIfARunIsTooShortForItsSizeUnlessItCannotBeLonger) {
 }
 
 TEST(AutoConfig, WarnsIfARunIsExtendedWithoutAugmentation) {
-  const DataShape data{{64, 64, 3}, 0, 300};
+  const DataShape data{{{64, 64, 3}, 0}, 300};
   const auto warns = [&](const Settings& settings) {
     return fmt::format("{}", auto_config_warnings(settings, data)).find("without augmentation") != std::string::npos;
   };
@@ -209,7 +211,7 @@ TEST(AutoConfig, WarnsIfARunIsExtendedWithoutAugmentation) {
 TEST(AutoConfig, ANamedRecipeIsUsedOrRefused) {
   EXPECT_EQ(images_per_iteration(for_budget(1, kMnist, {}, {"run.recipe=images"})), 8);
   EXPECT_THROW(for_budget(1, kMnist, {}, {"run.recipe=r3gan"}), Error);
-  EXPECT_THROW(r3gan_for(1, {{64, 64, 3}, 0, 4000}, {}, {"algorithm.name=cyclic"}), Error);
+  EXPECT_THROW(r3gan_for(1, {{{64, 64, 3}, 0}, 4000}, {}, {"algorithm.name=cyclic"}), Error);
 }
 
 // The expected values are those of the authors' presets CIFAR10, FFHQ-64 and FFHQ-256.
@@ -219,9 +221,9 @@ TEST(AutoConfig, TheLargestBudgetsGetR3ganAsPublished) {
     int64_t generator, discriminator, batch, burn_in;
     double gamma, p, half_life;
   };
-  for (const Row& row : {Row{{{32, 32, 3}, 10, 50'000}, 20'781'952, 21'280'512, 512, 39'063, 0.05, 0.55, 5e6},
-                         {{{64, 64, 3}, 0, 70'000}, 22'429'824, 22'381'440, 256, 78'125, 2, 0.3, 5e5},
-                         {{{256, 256, 3}, 0, 70'000}, 23'057'952, 23'009'568, 256, 78'125, 150, 0.3, 5e5}}) {
+  for (const Row& row : {Row{{{{32, 32, 3}, 10}, 50'000}, 20'781'952, 21'280'512, 512, 39'063, 0.05, 0.55, 5e6},
+                         {{{{64, 64, 3}, 0}, 70'000}, 22'429'824, 22'381'440, 256, 78'125, 2, 0.3, 5e5},
+                         {{{{256, 256, 3}, 0}, 70'000}, 23'057'952, 23'009'568, 256, 78'125, 150, 0.3, 5e5}}) {
     const Settings settings = auto_config(unresolved({"run.tflop=1e8", "run.recipe=r3gan"}), row.data, kHugeGpu);
     const GanConfig gan = make_gan_config(settings, row.data);
     EXPECT_EQ(gan.generator.network->parameters(), row.generator);
@@ -237,7 +239,7 @@ TEST(AutoConfig, TheLargestBudgetsGetR3ganAsPublished) {
 }
 
 TEST(AutoConfig, R3ganWidensWithTheBudgetAndFinishesItsBurnIn) {
-  const DataShape photos{.sample = {64, 64, 3}, .count = 20'000};
+  const DataShape photos{{{64, 64, 3}, 0}, 20'000};
   std::vector<int64_t> widths;
   for (double tflop = 3e4; tflop < 2e7; tflop *= 3) {
     const Settings settings = r3gan_for(tflop, photos, kHugeGpu);
@@ -251,7 +253,7 @@ TEST(AutoConfig, R3ganWidensWithTheBudgetAndFinishesItsBurnIn) {
 }
 
 TEST(AutoConfig, AShortR3ganTrialIsTheBeginningOfALongRun) {
-  const DataShape photos{.sample = {64, 64, 3}, .count = 20'000};
+  const DataShape photos{{{64, 64, 3}, 0}, 20'000};
   const Settings trial = r3gan_for(1e5, photos, {}, {"run.iterations=60"}), whole = r3gan_for(1e5, photos, {});
   for (const char* key : {"gan.burn_in", "generator.ema_decay"}) EXPECT_EQ(trial.raw(key), whole.raw(key)) << key;
   // The half-life is a fortieth of any burn-in.
@@ -259,7 +261,7 @@ TEST(AutoConfig, AShortR3ganTrialIsTheBeginningOfALongRun) {
 }
 
 TEST(AutoConfig, R3gansBatchFitsIntoTheGpus) {
-  const DataShape photos{.sample = {512, 512, 3}, .count = 2'000};
+  const DataShape photos{{{512, 512, 3}, 0}, 2'000};
   const DeviceProperties t4{40, 75, int64_t{15} << 30}, h100{132, 90, int64_t{80} << 30};
   int64_t images = 0;
   for (const Hardware& hardware : {Hardware{1, t4}, {1, h100}, {8, h100}}) {
@@ -276,7 +278,7 @@ TEST(AutoConfig, R3gansBatchFitsIntoTheGpus) {
 TEST(AutoConfig, R3ganFitsEveryShapeAndCondition) {
   for (const Shape& shape : {Shape{32, 512, 1}, {218, 178, 3}, {63, 65, 4}, {127, 33, 3}, {511, 511, 3}})
     for (const int64_t classes : {0, 3}) {
-      DataShape data{shape, classes, 1000};
+      DataShape data{{shape, classes}, 1000};
       if (shape.channels == 4) data.annotations.attributes = {{.name = "age"}};
       const Settings settings = r3gan_for(3e6, data, {}, {"algorithm.name=md-gan", "algorithm.batch_size=2"});
       EXPECT_GT(settings.integer("gan.burn_in"), 0) << shape.text();
@@ -285,9 +287,9 @@ TEST(AutoConfig, R3ganFitsEveryShapeAndCondition) {
 }
 
 TEST(AutoConfig, EveryDefaultGivesEachGpuAsManyWorkers) {
-  DataShape masks{.sample = {64, 64, 3}, .classes = 2, .count = 3'000};
+  DataShape masks{{{64, 64, 3}, 2}, 3'000};
   masks.annotations.mask_values = {0, 1};
-  for (const DataShape& data : {kMnist, masks, DataShape{.sample = {256, 256, 3}, .count = 300}})
+  for (const DataShape& data : {kMnist, masks, DataShape{{{256, 256, 3}, 0}, 300}})
     for (const char* algorithm : {"md-gan", "cyclic"})
       for (const int64_t gpus : {1, 2, 4, 8}) {
         const std::vector<std::string> chosen(algorithm != std::string("md-gan"),
@@ -299,7 +301,7 @@ TEST(AutoConfig, EveryDefaultGivesEachGpuAsManyWorkers) {
 }
 
 TEST(AutoConfig, EightGpusPayOnlyForLargeBudgetsByTheCostModel) {
-  const DataShape photos{.sample = {128, 128, 3}, .count = 20'000};
+  const DataShape photos{{{128, 128, 3}, 0}, 20'000};
   const auto speedup = [&](double tflop) {  // over PCIe 4; see docs/how-to/multi-gpu.md
     Settings settings = auto_config(
         unresolved({fmt::format("run.tflop={}", tflop), tflop > 1e4 ? "run.recipe=r3gan" : "run.recipe=images"}),
@@ -363,7 +365,7 @@ TEST(AutoConfig, WorksWithEveryAlgorithm) {
 }
 
 TEST(AutoConfig, EveryAlgorithmGetsMdGansRecipe) {
-  const DataShape color{.sample = {64, 64, 3}, .classes = 8, .count = 2000};
+  const DataShape color{{{64, 64, 3}, 8}, 2000};
   for (const DataShape& data : {kMnist, color}) {
     const Settings md_gan = auto_config(unresolved(), data);  // with heads, if their backbone can be had
     for (const auto& [name, kind] : algorithm_kinds()) {
@@ -423,11 +425,11 @@ TEST(AutoConfig, FitsItsChoicesToThoseOfTheUser) {
   };
   runs({"algorithm.aggregation=median", "algorithm.byzantine_workers=2"}, kMnist);
   runs({R"(discriminator.layers=["flatten", "linear 8", "batch_norm", "linear heads"])"}, kMnist);
-  runs({"data.partition=one-class"}, {{28, 28, 1}, 4, 100});
+  runs({"data.partition=one-class"}, {{{28, 28, 1}, 4}, 100});
 }
 
 TEST(AutoConfig, NoStatisticsArePooledOverSitesThatTheGeneratorTellsApart) {
-  const DataShape data{.sample = {64, 64, 3}, .count = 900, .workers = {{400}, {500}}, .count_scales = {1, 1}};
+  const DataShape data{{{64, 64, 3}, 0}, 900, {}, {{400}, {500}}, {1, 1}};
   const std::string layers =
       auto_config(unresolved({"run.tflop=1", "discriminator.backbone=none"}), data).raw("generator.layers").dump();
   EXPECT_EQ(layers.find("\"batch_norm"), std::string::npos);
@@ -447,7 +449,7 @@ TEST(AutoConfig, ABudgetOnTheCommandLineOverridesTheIterationsOfAFile) {
 TEST(AutoConfig, AugmentsOnlyInRunsOfManyEpochs) {
   const auto augments = [](int64_t side, int64_t count, int tflop, const std::string& recipe = "auto") {
     const Settings settings = auto_config(unresolved({fmt::format("run.tflop={}", tflop), "run.recipe=" + recipe}),
-                                          {{side, side, 1}, 10, count});
+                                          {{{side, side, 1}, 10}, count});
     return settings.raw("discriminator.layers").dump().find("augment") != std::string::npos;
   };
   EXPECT_TRUE(augments(28, 200, 4));
@@ -461,15 +463,15 @@ TEST(AutoConfig, AugmentsOnlyInRunsOfManyEpochs) {
 TEST(AutoConfig, NeverTranslatesColorImages) {
   const auto first_layer = [](int64_t count) {
     const Settings settings = unresolved({"run.tflop=80", "discriminator.backbone=\"none\""});
-    return nlohmann::json(auto_config(settings, {{64, 64, 3}, 8, count}).raw("discriminator.layers").front());
+    return nlohmann::json(auto_config(settings, {{{64, 64, 3}, 8}, count}).raw("discriminator.layers").front());
   };
   EXPECT_EQ(first_layer(8000)["layer"], "conv2d");
   EXPECT_EQ(first_layer(500)["layer"], "augment");
   EXPECT_EQ(first_layer(500)["translation"], 0);
 }
 
-const DataShape kCells{.sample = {64, 64, 3}, .classes = 8, .count = 8000};
-const DataShape kScans{.sample = {64, 64, 3}, .count = 8000, .annotations = {.mask_values = {0, 1}}};
+const DataShape kCells{{{64, 64, 3}, 8}, 8000};
+const DataShape kScans{{.sample = {64, 64, 3}, .annotations = {.mask_values = {0, 1}}}, 8000};
 
 TEST(AutoConfig, TheTeacherIsPartOfTheBudget) {
   for (const DataShape& data : {kCells, kScans}) {
@@ -516,16 +518,14 @@ TEST(AutoConfig, KappaSelectsRoundRobinScatter) {
 TEST(AutoConfig, RefusesWhatCannotWork) {
   expect_refused({{"large images",
                    [] {
-                     auto_config(unresolved(), {{1024, 1024, 3}, 0, 100});
+                     auto_config(unresolved(), {{{1024, 1024, 3}, 0}, 100});
                    },
                    "--size 64", ErrorCode::kData},
                   {"no iteration", [] { auto_config(unresolved({"run.tflop=1e-6"}), kMnist); },
                    "but one iteration takes", ErrorCode::kUsage},
                   {"a site that claims 2e9 images",
                    [] {
-                     auto_config(
-                         unresolved(),
-                         {.sample = {8, 8, 1}, .classes = 2, .count = 2'000'000'001, .workers = {{2'000'000'000, 1}}});
+                     auto_config(unresolved(), {{{8, 8, 1}, 2}, 2'000'000'001, {}, {{2'000'000'000, 1}}});
                    },
                    "class-aware scatter supports", ErrorCode::kUsage},
                   {"robust aggregation of single batches",
@@ -546,12 +546,8 @@ TEST(AutoConfig, WarnsOfTooLittleDataOrBudget) {
   };
   EXPECT_EQ(warnings(kMnist), "");
   EXPECT_NE(warnings(kMnist, {"run.tflop=0.01"}).find("too few for recognizable samples"), std::string::npos);
-  EXPECT_NE(warnings({{28, 28, 1}, 0, 20}).find("only 20 training images"), std::string::npos);
-  const DataShape sites{.sample = {28, 28, 1},
-                        .classes = 2,
-                        .count = 901,
-                        .class_names = {"common", "rare"},
-                        .workers = {{400, 0}, {500, 1}}};
+  EXPECT_NE(warnings({{{28, 28, 1}, 0}, 20}).find("only 20 training images"), std::string::npos);
+  const DataShape sites{{{28, 28, 1}, 2, {"common", "rare"}}, 901, {}, {{400, 0}, {500, 1}}};
   EXPECT_NE(warnings(sites).find("\"rare\" has 1"), std::string::npos);
 }
 

@@ -204,7 +204,7 @@ TEST(Teacher, SpoiledWeightsGiveNoNan) {
 }
 
 TEST(TypicalLabels, EveryPrefixFollowsTheFrequencies) {
-  GeneratorSpec spec{.classes = 4};
+  GeneratorSpec spec{{.classes = 4}};
   EXPECT_EQ(spec.typical_labels(6), (std::vector{0, 1, 2, 3, 0, 1}));
   spec.class_frequencies = {0.001, 0.7, 0, 0.299};
   std::vector<double> counts(4);

@@ -75,7 +75,7 @@ TEST(Diagnosis, NamesThePlantedFailure) {
       sites.push_back({std::to_string(sites.size()), share, real.class_counts(),
                        inspect_site({samples, samples}, nullptr, real, {}, share)});
     }
-    const std::string found = diagnose_generator(sites, {.classes = 2, .class_names = {"cat", "dog"}}).text;
+    const std::string found = diagnose_generator(sites, {{.classes = 2, .class_names = {"cat", "dog"}}}).text;
     EXPECT_TRUE(expected.empty() ? found.empty() : found.find(expected) != std::string::npos)
         << expected << " / " << found;
   }
@@ -87,11 +87,11 @@ TEST(Diagnosis, TinySitesDecideNothing) {
   for (const int64_t count : {1, 3, 31})
     EXPECT_EQ(inspect_site({samples, samples}, nullptr, real, first_indices(count), 1).near_samples, -1);
   const DiagnosedSite large{"large", 0.97, {970, 0}, {.near_samples = 90, .distance = 10}};
-  EXPECT_EQ(
-      diagnose_generator({large, {"small", 0.03, {20, 10}, {.collapsed_class = 0, .near_samples = 0}}}, {.classes = 2})
-          .kind,
-      Diagnosis::kNone);
-  EXPECT_EQ(diagnose_generator({large, {"small", 0.03, {20, 10}, {.collapsed_class = 1}}}, {.classes = 2}).kind,
+  EXPECT_EQ(diagnose_generator({large, {"small", 0.03, {20, 10}, {.collapsed_class = 0, .near_samples = 0}}},
+                               {{.classes = 2}})
+                .kind,
+            Diagnosis::kNone);
+  EXPECT_EQ(diagnose_generator({large, {"small", 0.03, {20, 10}, {.collapsed_class = 1}}}, {{.classes = 2}}).kind,
             Diagnosis::kCollapsed);
 }
 
@@ -103,7 +103,7 @@ TEST(Diagnosis, FindsAMissingKindOfImage) {
     const Dataset samples = with_bright(1, every), real = with_bright(2, 5);
     const std::string text =
         diagnose_generator({{"", 1, real.class_counts(), inspect_site({samples, samples}, nullptr, real, {}, 1)}},
-                           {.classes = 2})
+                           {{.classes = 2}})
             .text;
     EXPECT_EQ(text.find("that hardly any sample has") != text.npos, every == 1000) << text;
   }

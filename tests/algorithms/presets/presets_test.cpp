@@ -23,13 +23,13 @@ namespace agon {
 namespace presets_test {
 
 DataShape shape_of(const std::string& data) {
-  if (data == "cifar10") return {.sample = {32, 32, 3}, .classes = 10, .count = 50000};
-  if (data == "celeba") return {.sample = {128, 128, 3}, .classes = 0, .count = 192599};
-  if (data == "celeba64") return {.sample = {64, 64, 3}, .classes = 0, .count = 192599};
-  if (data == "cifar10-64") return {.sample = {64, 64, 3}, .classes = 10, .count = 50000};
-  if (data == "chest-xray-64") return {.sample = {64, 64, 1}, .classes = 3, .count = 1012};
-  if (data == "ring") return {.sample = {1, 1, 2}, .classes = 8, .count = 20000};
-  return {.sample = {28, 28, 1}, .classes = 10, .count = 60000};
+  if (data == "cifar10") return {{{32, 32, 3}, 10}, 50000};
+  if (data == "celeba") return {{{128, 128, 3}, 0}, 192599};
+  if (data == "celeba64") return {{{64, 64, 3}, 0}, 192599};
+  if (data == "cifar10-64") return {{{64, 64, 3}, 10}, 50000};
+  if (data == "chest-xray-64") return {{{64, 64, 1}, 3}, 1012};
+  if (data == "ring") return {{{1, 1, 2}, 8}, 20000};
+  return {{{28, 28, 1}, 10}, 60000};
 }
 
 TEST(Presets, EveryFileIsCompiledIn) {

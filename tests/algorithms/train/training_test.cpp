@@ -352,7 +352,7 @@ TEST(Graphs, ReplayEqualsEagerLaunches) {
 // Table IV of Hardy et al. 2019, CIFAR-10 with N = 10 (MB are MiB there), and the counts behind it.
 TEST(Plan, ReproducesTableFour) {
   constexpr double kMiB = 1 << 20;
-  const DataShape cifar{{32, 32, 3}, 10, 50000};
+  const DataShape cifar{{{32, 32, 3}, 10}, 50000};
   for (const int64_t b : {10, 100}) {
     SCOPED_TRACE(b);
     const auto planned = [&](const std::string& preset, std::vector<std::string> more = {}) {
@@ -455,7 +455,7 @@ TEST(Plan, ExtrapolatesLongRuns) {
   }
   // A swap in each of 50,000 iterations among 6,000 workers: too many to execute, so the plan extrapolates.
   const nlohmann::json crowd = plan(resolve_settings("extends = \"md-gan-mnist-mlp\"", "test", {"world.workers=6000"}),
-                                    {.sample = {28, 28, 1}, .classes = 10, .count = 60000});
+                                    {{{28, 28, 1}, 10}, 60000});
   EXPECT_TRUE(crowd["estimated"]);
   EXPECT_EQ(crowd["traffic"]["total"]["feedback"]["messages"], 6000 * 50000);
   EXPECT_EQ(crowd["traffic"]["total"]["discriminators"]["messages"], 6000 * 50000);
@@ -873,7 +873,7 @@ TEST(Training, WarnsOnceIfTheDiscriminatorLossExplodesButStaysFinite) {
 TEST(Training, RejectsTestSamplesOfAnotherSize) {
   const Settings s = settings_of(kStrokes, {});
   DataSource data = data_of(s);
-  data.test = Dataset::placeholder("others", 1, 32, 32, /*points=*/false);
+  data.test = Dataset::placeholder("others", {32, 32, 1}, /*points=*/false);
   expect_refused({{"size", [&] { Trainer(s, data); }, "expected test samples of 1 x 28 x 28"}});
 }
 

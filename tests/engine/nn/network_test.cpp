@@ -191,7 +191,7 @@ TEST(Layers, ErrorsNameTheLayerThatDoesNotFitTheData) {
     expect_refused(
         {{row.message,
           [&] {
-            make_gan_config(resolve_settings(kSmallStrokes, "test", row.settings), {{28, 28, 1}, row.classes});
+            make_gan_config(resolve_settings(kSmallStrokes, "test", row.settings), {{{28, 28, 1}, row.classes}});
           },
           row.message, ErrorCode::kUsage}});
 }

@@ -133,6 +133,13 @@ void add_index(CLI::App& data) {
   });
 }
 
+/// Returns the options of a command that only shows data, and so helps to settle doubts about them.
+ReadOptions options_to_inspect(const std::vector<std::string>& assignments) {
+  ReadOptions options = data_options(assignments);
+  options.accepted = AcceptedDoubts::all();
+  return options;
+}
+
 void add_data_info(CLI::App& data) {
   struct Arguments {
     std::string source;
@@ -145,7 +152,7 @@ void add_data_info(CLI::App& data) {
   add_read_options(*command, arguments->assignments);
   command->callback([arguments] {
     std::vector<SkippedFile> skipped;
-    ReadOptions options = data_options(arguments->assignments);
+    ReadOptions options = options_to_inspect(arguments->assignments);
     options.on_read = [&](const RawSource& source) { skipped = source.skipped; };
     print_stdout("{}", describe(open_dataset(arguments->source, options)));
     for (const SkippedFile& file : skipped) print_stdout("left out {} ({})\n", file.name, file.reason);
@@ -167,7 +174,7 @@ void add_preview(CLI::App& data) {
   add_force_flag(*command);
   command->callback([arguments] {
     const OutputCheck check = check_may_replace(arguments->out, terminal(), {arguments->source});
-    const DataSource source = open_dataset(arguments->source, data_options(arguments->assignments));
+    const DataSource source = open_dataset(arguments->source, options_to_inspect(arguments->assignments));
     preview(source.train, arguments->out);
     print_stdout("{}\nwrote {}\n", overview(source), arguments->out);
   });

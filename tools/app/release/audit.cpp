@@ -54,13 +54,10 @@ int64_t write_without_copies(const SampleOutput& output, const Dataset& samples,
 /// Builds a SamplingSpec for `samples` that were loaded from a file, so that they can be treated like the output of a
 /// generator. The intensity window is dropped, because loaded images have been converted to 8 bits.
 SamplingSpec spec_of(const Dataset& samples, const std::string& provenance) {
-  PixelInfo pixels = samples.pixel_info();
-  pixels.window.reset();
-  const GeneratorSpec spec{.classes = samples.classes(),
-                           .class_names = samples.class_names(),
-                           .sample = {samples.height(), samples.width(), samples.channels()},
-                           .annotations = {.mask_values = samples.annotations().mask_values}};
-  return {spec, units_of(samples), pixels, provenance};
+  SamplingSpec spec{{samples.schema()}, provenance};
+  spec.pixels.window.reset();
+  spec.annotations = {.mask_values = samples.annotations().mask_values};
+  return spec;
 }
 
 /// Converts `arguments` to the options of an audit against `real`. Downloads the extractor, and opens the source's run.

@@ -105,10 +105,8 @@ void load_discriminator_network(AuditRun& run, const std::string& folder, const 
   run.class_names = generator.names("class_names");
   run.classes = generator.metadata_json("classes").get<int64_t>();
   const AnnotationInfo annotations = AnnotationInfo::from_json(generator.metadata("annotations"), generator.path());
-  const GanConfig gan =
-      make_gan_config(settings_of_run(folder), {.sample = {train.height(), train.width(), train.channels()},
-                                                .classes = run.classes,
-                                                .annotations = annotations});
+  const GanConfig gan = make_gan_config(
+      settings_of_run(folder), {{.sample = train.shape(), .classes = run.classes, .annotations = annotations}});
   if (gan.generator.condition()) fail(ErrorCode::kUsage, "they take attributes or other conditions");
   run.network = gan.discriminator;
   run.batch = gan.batch;

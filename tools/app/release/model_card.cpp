@@ -122,7 +122,7 @@ verifies all files.
 std::string model_card(const SamplingSpec& spec, const Clearance& clearance, const CardContents& contents) {
   constexpr const char* kQualitySection =
       "\n## Quality\n\n**The check at the end of training found the generator or its teacher unusable.**\n";
-  const bool generates_unconditional_images = !generates_floats(spec) && spec.classes <= 0 && !spec.condition();
+  const bool generates_unconditional_images = !spec.is_float && spec.classes <= 0 && !spec.condition();
   return fmt::format(
       R"(---
 library_name: agon

@@ -68,7 +68,7 @@ class DraftFolder {
 
 /// Returns where and how the samples of a release are written into `folder`.
 SampleOutput released_samples(const fs::path& folder, const SamplingSpec& spec) {
-  if (generates_floats(spec)) return {folder / "samples.npz"};
+  if (spec.is_float) return {folder / "samples.npz"};
   return {folder / "samples/", spec.classes > 0 && spec.annotations.mask_values.empty() ? "classes" : ""};
 }
 

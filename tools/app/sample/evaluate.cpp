@@ -149,7 +149,7 @@ void choose_eval_extractor(Settings& settings, const EvalArguments& arguments, c
   if (real.is_points() && !arguments.extractor.empty())
     fail(ErrorCode::kUsage, "--extractor applies to images, but {} contains 2D points; remove --extractor",
          arguments.data);
-  if (!real.windows().empty())
+  if (!real.units().empty())
     frontend.print("agon: float samples are scored as images, with each channel's window in 256 levels\n");
   if (!arguments.extractor.empty()) return;
   const std::string model = default_extractor(

@@ -66,11 +66,11 @@ std::vector<std::vector<float>> load_targets(const std::string& path, const Samp
                        .height = height,
                        .width = width,
                        .pixel_info = spec.pixels};
-  if (generates_floats(spec))
+  if (spec.is_float)
     like.floats = zeros.data();
   else
     like.images = reinterpret_cast<const uint8_t*>(zeros.data());
-  set_units(like, spec.units);
+  like.units = spec.units;
   const std::optional<Dataset> data = load_samples(path, Dataset(like), {});
   if (!data || Shape{data->height(), data->width(), data->channels()} != spec.sample)
     fail(ErrorCode::kData, "expected images of {} in {}, found {}", spec.sample.text(), path,
@@ -93,8 +93,7 @@ std::vector<std::vector<float>> load_targets(const std::string& path, const Samp
 std::string projection_extractor(const std::string& wanted, const SamplingSpec& spec, const Frontend& frontend) {
   if (!wanted.empty()) return wanted == "none" ? "" : wanted;
   const auto [height, width, channels] = spec.sample;
-  if (generates_floats(spec) || channels == 4 || !spec.pixels.is_color_or_gray(channels) ||
-      std::min(height, width) < 32)
+  if (spec.is_float || channels == 4 || !spec.pixels.is_color_or_gray(channels) || std::min(height, width) < 32)
     return "";
   const std::string reason = model_problem(kDefaultBackbone);
   if (!reason.empty()) frontend.print("agon: comparing pixels only (`--extractor none` silences this): {}\n", reason);

@@ -280,7 +280,7 @@ std::vector<int32_t> prepare_inputs(Generator& generator, const SamplingSpec& sp
   if (inputs.latents.attributes.empty()) inputs.latents.attributes = drawn.attributes;
   if (const int64_t steps = arguments.interpolate.value_or(0); steps > 0) {
     inputs = interpolation_paths(generator, inputs, count, arguments, frontend);
-    if (const ConditionSource source = spec.conditions)  // All steps of a path share one condition.
+    if (const ConditionSource source = spec.condition_source)  // All steps of a path share one condition.
       generator.set_conditions([source, steps](int64_t index, float* condition) { source(index / steps, condition); });
   }
   if (scales_given_latents)
@@ -564,12 +564,12 @@ Generator open_for_sampling(std::shared_ptr<Device> device, const SampleArgument
 Dataset generate_samples(Generator& generator, const std::vector<int32_t>& labels, uint64_t seed, bool eight_bit,
                          const std::string& name) {
   const SamplingSpec& spec = generator.spec();
-  const bool as_floats = generates_floats(spec) || (source_window(spec) && !eight_bit);
+  const bool as_floats = spec.is_float || (source_window(spec) && !eight_bit);
   if (const double bytes = static_cast<double>(labels.size() * spec.sample.size()) * (as_floats ? 4 : 1);
       bytes > static_cast<double>(available_memory()))
     fail(ErrorCode::kUsage, "{} samples of {} need {:.1f} GB, more than this machine's memory; ask for fewer",
          format_count(std::ssize(labels)), spec.sample.text(), bytes / 1e9);
-  if (generates_floats(spec)) return generate_floats(generator, labels, seed, name);
+  if (spec.is_float) return generate_floats(generator, labels, seed, name);
   if (const std::optional<Window> window = source_window(spec); window && !eight_bit) {
     // The training images had more than 8 bits, so keep floats, which the window maps back to the original units.
     DatasetContents contents = generate_floats(generator, labels, seed, name).contents();
@@ -578,7 +578,7 @@ Dataset generate_samples(Generator& generator, const std::vector<int32_t>& label
     for (float& value : *clamped) value = std::clamp(value, -1.f, 1.f);
     contents.floats = clamped->data();
     contents.storage = clamped;
-    contents.windows.assign(contents.channels, *window);
+    contents.units.windows.assign(contents.channels, *window);
     return Dataset(std::move(contents));
   }
   SampleAnnotations annotations;
@@ -611,7 +611,7 @@ Samples sample(const SampleArguments& arguments, const Frontend& frontend) {
   // The result holds 8-bit pixels, float images in their original units, or float arrays in their original shape.
   if (!samples.is_float()) {
     result.pixels.assign(samples.images(), samples.images() + size);
-  } else if (samples.height() > 1 || !generates_floats(spec)) {
+  } else if (samples.height() > 1 || !spec.is_float) {
     const Dataset unscaled = rescale(samples, {});
     result.floats.assign(unscaled.floats(), unscaled.floats() + size);
   } else {
@@ -698,7 +698,5 @@ std::vector<std::string> names_of_learned_classes(const SamplingSpec& spec) {
     if (spec.has_learned(label)) names.push_back(all[label]);
   return names;
 }
-
-bool generates_floats(const SamplingSpec& spec) { return !spec.units.empty() || spec.sample == Shape{1, 1, 2}; }
 
 }  // namespace agon::app

@@ -97,7 +97,4 @@ std::vector<std::string> names_of_classes(const SamplingSpec& spec);
 /// Returns those of names_of_classes() that the generator can draw; see GeneratorSpec::has_learned().
 std::vector<std::string> names_of_learned_classes(const SamplingSpec& spec);
 
-/// Returns true if a generator was trained on float samples or points, not on 8-bit images.
-bool generates_floats(const SamplingSpec& spec);
-
 }  // namespace agon::app

@@ -60,7 +60,7 @@ int64_t shown_channels(const SamplingSpec& spec) { return spec.sample.channels -
 /// the intensity window fits into them and spans at least 256 integers, and float32 otherwise.
 SampleType source_type(const SamplingSpec& spec) {
   const std::optional<Window> window = source_window(spec);
-  if (!window) return generates_floats(spec) ? SampleType{SampleType::kFloat, 32} : SampleType{};
+  if (!window) return spec.is_float ? SampleType{SampleType::kFloat, 32} : SampleType{};
   for (const SampleType type : {SampleType{SampleType::kUnsigned, 16}, SampleType{SampleType::kSigned, 16}})
     if (window->high - window->low >= 255 && window->low >= type.range().low && window->high <= type.range().high)
       return type;
@@ -108,7 +108,8 @@ Raster raster_of(const Dataset& samples, const SamplingSpec& spec, int64_t first
         const int64_t c = channel + slice + k;
         const int64_t at = sample * samples.values_per_item() + c * area + pixel;
         if (samples.is_float())
-          append_value(std::lerp(samples.windows()[c].low, samples.windows()[c].high, (samples.floats()[at] + 1.) / 2),
+          append_value(std::lerp(samples.units().windows[c].low, samples.units().windows[c].high,
+                                 (samples.floats()[at] + 1.) / 2),
                        raster.type, raster.samples);
         else
           raster.samples.push_back(static_cast<char>(samples.images()[at]));
@@ -361,7 +362,7 @@ void write_numpy(const SampleOutput& output, const Dataset& samples, const Sampl
   std::vector<float> floats = samples.is_float() ? denormalize(samples) : std::vector<float>();
   std::span<const uint8_t> pixels(samples.images(), samples.is_float() ? 0 : count * samples.values_per_item());
   std::vector<uint8_t> interleaved;
-  if (generates_floats(spec)) {
+  if (spec.is_float) {
     values.shape = spec.units.empty() ? std::vector{samples.channels()} : spec.units.shape;
   } else if (!is_annotated(samples) && !is_volume(spec)) {
     values.shape = {samples.height(), samples.width(), samples.channels()};
@@ -380,7 +381,7 @@ void write_numpy(const SampleOutput& output, const Dataset& samples, const Sampl
 /// Throws Error(kUsage) if `output` is a folder that cannot hold samples of `spec`.
 void check_folder(const SampleOutput& output, const SamplingSpec& spec, const Frontend& frontend) {
   const bool has_masks = !spec.annotations.mask_values.empty();
-  if (generates_floats(spec) && spec.sample.height == 1)
+  if (spec.is_float && spec.sample.height == 1)
     fail(ErrorCode::kUsage,
          "{} is a folder, but samples of {} do not fit into PNG files; expected .npy, .npz or .safetensors",
          output.path, spec.sample.text());
@@ -408,7 +409,7 @@ OutputCheck check_sample_folder(const std::string& path, const Frontend& fronten
 std::optional<Window> source_window(const SamplingSpec& spec) {
   const bool has_alpha =
       spec.sample.channels == 4 && spec.pixels.is_color_or_gray(4) && spec.annotations.mask_values.empty();
-  return generates_floats(spec) || has_alpha ? std::nullopt : spec.pixels.window;
+  return spec.is_float || has_alpha ? std::nullopt : spec.pixels.window;
 }
 
 bool keeps_source_values(const std::string& path) {
@@ -436,7 +437,7 @@ void check_output(const SampleOutput& output, const SamplingSpec& spec, int64_t 
   if (ends_in(".safetensors")) check_no_test_split(path, "a set of samples");
   if (ends_in(".webp") && output.frames == 0)
     fail(ErrorCode::kUsage, "--out is {}, which is an animation; add --interpolate N, or write a .png file", path);
-  const bool is_points = generates_floats(spec) && spec.sample.flat();
+  const bool is_points = spec.is_float && spec.sample.flat();
   if (is_points && (ends_in(".webp") || stack_format(path)))
     fail(ErrorCode::kUsage, "--out is {}, but the samples are not images; expected .npy, .npz or .safetensors", path);
   if (ends_in(".png", ".webp") && !is_points && count > kMaxGridImages)
@@ -454,7 +455,7 @@ EncodedImage encode_sample(std::vector<float> planes, const SamplingSpec& spec) 
                            .width = width,
                            .floats = planes.data()};
   const std::optional<Window> window = source_window(spec);
-  if (window) contents.windows.assign(channels, *window);
+  if (window) contents.units.windows.assign(channels, *window);
   const Dataset sample(std::move(contents));
   Raster raster = raster_of(window ? sample : quantize(sample), spec, 0, 1, 0, channels);
   raster.is_generated = true;
@@ -466,7 +467,7 @@ EncodedImage encode_sample(std::vector<float> planes, const SamplingSpec& spec) 
 void write_samples(const SampleOutput& output, const Dataset& samples, const SamplingSpec& spec,
                    const Frontend& frontend) {
   const std::string& path = output.path;
-  const Dataset& kept = keeps_source_values(path) || generates_floats(spec) ? samples : quantize(samples);
+  const Dataset& kept = keeps_source_values(path) || spec.is_float ? samples : quantize(samples);
   if (path.ends_with('/')) return write_folder(output, kept, spec, frontend);
   if (path.ends_with(".png") || path.ends_with(".webp")) return write_grid(output, kept, spec);
   if (path.ends_with(".safetensors")) {

@@ -41,7 +41,7 @@ Dataset with_channels(const Dataset& images, int64_t channels) {
 /// `real_window` for values far beyond these. The guess counts how many images fit each range, so that one outlier
 /// cannot decide it. Throws Error(kData) if the images suggest different ranges.
 Dataset as_pixels(const Dataset& samples, const std::optional<Window>& real_window) {
-  if (samples.windows().empty()) return samples;
+  if (samples.units().empty()) return samples;
   const std::vector<float> values = denormalize(samples);
   const int64_t count = samples.count();
   const int64_t size = samples.values_per_item();
@@ -78,7 +78,7 @@ Dataset as_pixels(const Dataset& samples, const std::optional<Window>& real_wind
          samples.name(), window.low, window.high, low, high);
   log_warning("{} holds floats from {:g} to {:g}; {:g} is taken as black and {:g} as white", samples.name(), low, high,
               window.low, window.high);
-  return quantize(rescale(samples, units_of(std::vector(samples.channels(), window), {})));
+  return quantize(rescale(samples, {.windows = std::vector(samples.channels(), window)}));
 }
 
 /// Returns true if the samples at `path` are images of more than 8 bits.
@@ -228,7 +228,7 @@ std::optional<Dataset> load_samples(const std::string& source, const Dataset& re
   const Dataset samples = doubts ? with_listed_soft_labels(splits.train, source, *doubts) : splits.train;
   if (!real.is_float()) return with_channels(as_pixels(samples, real.pixel_info().window), real.channels());
   if (samples.is_float()) warn_about_pixels(real.pixel_info(), real.name(), samples.pixel_info(), source);
-  return samples.is_float() ? rescale(samples, units_of(real)) : samples;
+  return samples.is_float() ? rescale(samples, real.units()) : samples;
 }
 
 }  // namespace agon::app

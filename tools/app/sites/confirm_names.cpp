@@ -42,7 +42,7 @@ std::vector<std::string> other_named_parts(const DatasetMetadata& site) {
 /// Returns the value of --consent that confirms exactly the names of `site`.
 std::string consent_to_names(const DatasetMetadata& site) {
   const std::string hash =
-      hash_of_names({hash_of_names(site.classes), hash_of_names(site.annotations.attribute_names()),
+      hash_of_names({hash_of_names(site.class_names), hash_of_names(site.annotations.attribute_names()),
                      site.pixels.contrasts, site.pixels.mask_classes});
   return "names-" + hash.substr(0, 16);
 }
@@ -56,7 +56,7 @@ bool is_settings_hash(const std::string& consent) {
 void confirm_names(const DatasetMetadata& site, const NameConfirmation& given, const Frontend& frontend) {
   show_text("the server and the other sites will get",
             {{"site", {site.site}},
-             {"classes", listed_names(site.classes)},
+             {"classes", listed_names(site.class_names)},
              {"attributes", listed_names(site.annotations.attribute_names())},
              {"images", {site.pixels.text()}},
              {"warnings", warning_names(site.warnings)}},
@@ -70,7 +70,7 @@ void confirm_names(const DatasetMetadata& site, const NameConfirmation& given, c
          given.consent, consent);
   std::vector<std::string> parts = other_named_parts(site);
   const bool classes_suffice = parts.empty();
-  if (!given.lists_classes && has_class_names(site.classes)) parts.insert(parts.begin(), "classes");
+  if (!given.lists_classes && has_class_names(site.class_names)) parts.insert(parts.begin(), "classes");
   if (parts.empty() || frontend.confirm("Send it?")) return;
   fail(ErrorCode::kUsage,
        "the names of the {} above were not confirmed, so nothing has been sent; if they identify nobody, answer yes at "

@@ -207,16 +207,17 @@ class SiteRegistry {
     constexpr size_t kMaxUnlisted = 1000;
     const std::vector<std::string>& listed = arguments_.classes;
     if (listed.empty()) {
-      if (site.classes.size() <= kMaxUnlisted) return;
+      if (site.class_names.size() <= kMaxUnlisted) return;
       fail(ErrorCode::kData, "site {} has {} classes, but the server allows {} unless --classes lists them", site.site,
-           site.classes.size(), kMaxUnlisted);
+           site.class_names.size(), kMaxUnlisted);
     }
     std::set<std::string> expected;
     for (const std::string& name : listed) expected.insert(normalized_name(name));
-    const auto unknown = std::ranges::find_if(site.classes, [&](const auto& name) { return !expected.contains(name); });
-    if (site.classes.empty() || unknown != site.classes.end())
+    const auto unknown =
+        std::ranges::find_if(site.class_names, [&](const auto& name) { return !expected.contains(name); });
+    if (site.class_names.empty() || unknown != site.class_names.end())
       fail(ErrorCode::kData, "expected only the classes {:.300} (--classes), found {} at site {}", format_list(listed),
-           site.classes.empty() ? "no labels" : '"' + *unknown + '"', site.site);
+           site.class_names.empty() ? "no labels" : '"' + *unknown + '"', site.site);
   }
   /// Throws Error(kData) unless the data of `site` are compatible with those of the known sites.
   /// A site that `participates` takes precedence over sites that have only sent a check request: if one of those

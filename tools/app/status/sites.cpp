@@ -31,16 +31,12 @@ std::string describe_site(const DatasetMetadata& site) {
   int64_t samples = 0;
   for (const auto& counts : site.workers)
     for (const int64_t count : counts) samples += count;
-  const char* kind = "images";
-  if (site.points) kind = site.height * site.width == 1 ? "points" : "float samples";
   std::string classes;
-  if (!site.classes.empty())
-    classes = fmt::format(" in {} class{}", site.classes.size(), site.classes.size() == 1 ? "" : "es");
+  if (site.classes > 0) classes = fmt::format(" in {} class{}", site.classes, site.classes == 1 ? "" : "es");
   const char* masks = site.annotations.mask_values.empty() ? "" : ", with masks,";
   const char* attributes = site.annotations.attributes.empty() ? "" : " with attributes";
-  return fmt::format("{} {} of {} x {} x {}{}{}{} for {} worker{}", format_count(samples), kind, site.channels,
-                     site.height, site.width, classes, masks, attributes, site.workers.size(),
-                     site.workers.size() == 1 ? "" : "s");
+  return fmt::format("{} {}{}{}{} for {} worker{}", format_count(samples), site.samples_text(), classes, masks,
+                     attributes, site.workers.size(), site.workers.size() == 1 ? "" : "s");
 }
 
 nlohmann::json traffic_by_site(const CommStats& comm_stats, const Sites& sites) {

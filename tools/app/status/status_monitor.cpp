@@ -166,7 +166,7 @@ void StatusMonitor::on_site_left(const std::string& name) {
 void StatusMonitor::set_own_site(const DatasetMetadata& site) {
   update([&](RunStatus& status) {
     status.sites = {{site.site, "awaited", describe_site(site)}};
-    status.classes = site.classes;
+    status.classes = site.class_names;
   });
 }
 
@@ -217,7 +217,7 @@ void StatusMonitor::on_train_begin(const Trainer& trainer) {
     status.iterations = iterations_of(trainer.settings());
     site_of_worker_.clear();
     if (!is_site) {
-      status.classes = data.sites ? data.sites->all().classes : data.train.class_names();
+      status.classes = data.sites ? data.sites->all().class_names : data.train.class_names();
       status.sites.clear();
     }
     for (size_t i = 0; data.sites && i < data.sites->metadata().size(); ++i) {

@@ -45,6 +45,7 @@ set(AGON_PUBLIC_HEADERS
     datasets/pixel_info.h
     datasets/sample_buffer.h
     datasets/sample_units.h
+    datasets/schema.h
     algorithms/core/algorithm.h
     algorithms/core/context.h
     algorithms/core/gan_config.h

@@ -65,7 +65,7 @@ void warn_about_mask_channel(const SampleReader& reader, const SampleAxes& axes,
     findings.push_back(
         {Finding::kDoubtfulMasks,
          fmt::format("the last channel has only the values {}; if it is a mask, pass --masks last-channel, which keeps "
-                     "generated masks discrete",
+                     "generated masks discrete, and else --masks none",
                      fmt::join(last_channel, ", "))});
 }
 

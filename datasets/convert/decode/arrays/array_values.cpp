@@ -157,18 +157,21 @@ std::vector<Window> ranges_of_some_samples(const SampleReader& reader) {
 void warn_about_narrow_samples(const RawSplit& train, const std::vector<Window>& ranges, const SampleAxes& axes,
                                Findings& findings) {
   const Window window =
-      train.is_float() ? overall_range(train.windows) : train.pixel_info.window.value_or(Window{0, 255});
+      train.is_float() ? overall_range(train.units.windows) : train.pixel_info.window.value_or(Window{0, 255});
   const auto narrow_samples =
       std::ranges::count_if(ranges, [&](const Window& range) { return uses_little_of(range, window); });
   const bool are_too_narrow =
       axes.is_image() ? 5 * narrow_samples >= std::ssize(ranges) : uses_little_of(overall_range(ranges), window);
-  if (are_too_narrow)
-    findings.push_back(
-        {Finding::kDoubtfulPixels,
-         fmt::format(
-             "{} of {} samples examined cover less than a twelfth of the window {:g}:{:g}, and are nearly uniform; "
-             "check that all have the same units and bit depth, and that the window suits them",
-             narrow_samples, ranges.size(), window.low, window.high)});
+  if (!are_too_narrow) return;
+  const std::string problem =
+      fmt::format("{} of {} samples examined cover less than a twelfth of the window {:g}:{:g}, and are nearly uniform",
+                  narrow_samples, ranges.size(), window.low, window.high);
+  const bool keeps_values = !train.is_float() && !train.pixel_info.window;
+  if (keeps_values)
+    findings.push_back({Finding::kBlankImages, problem});
+  else
+    findings.push_back({Finding::kDoubtfulPixels,
+                        problem + "; check that all have the same units and bit depth, or pass --window LOW:HIGH"});
 }
 
 }  // namespace
@@ -184,8 +187,8 @@ void read_as_floats(std::vector<ArraySplit>& splits, const SampleAxes& axes, con
   const std::vector<Window> windows = float_windows(channel_ranges(splits, path), splits[0].samples->type, axes, path,
                                                     options, findings, splits[0].raw.pixel_info);
   for (ArraySplit& split : splits) {
-    split.raw.windows = windows;
-    split.raw.sample_shape.assign(split.samples->shape.begin() + 1, split.samples->shape.end());
+    split.raw.units.windows = windows;
+    split.raw.units.shape.assign(split.samples->shape.begin() + 1, split.samples->shape.end());
     split.raw.image = [reader = split.reader, windows, pixels = axes.height * axes.width](int64_t index, uint8_t* to) {
       for (int64_t i = 0; i < reader->size(); ++i) {
         const auto value =
@@ -200,8 +203,7 @@ void read_as_pixels(std::vector<ArraySplit>& splits, const std::string& path, co
                     Findings& findings) {
   const Window window = pixel_window(splits, path, options, findings);
   const bool is_multibyte = splits[0].samples->type.bytes > 1;
-  if (options.fixed_window() && !is_multibyte)
-    findings.push_back({Finding::kPixels, "--window has no effect, because the images have 8 bits."});
+  if (options.fixed_window() && !is_multibyte) findings.push_back(window_without_effect(options));
   if (is_multibyte && window != Window{0, 255}) splits[0].raw.pixel_info.window = window;
   for (ArraySplit& split : splits) {
     const bool is_uint8 = split.samples->type.kind == ElementType::kUnsigned && split.samples->type.bytes == 1;

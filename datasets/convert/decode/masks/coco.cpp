@@ -308,7 +308,7 @@ struct Assignment {
 /// also gets `split`, unless it has one.
 Assignment assign_to_rows(const File& file, const std::string& path, const std::string& split, Index& index) {
   const Paths paths = index.files();
-  const FileFinder finder(paths, path);
+  const FileFinder finder(paths, path, index.tree.encoding);
   const auto is_of_other_split = [&](int32_t i) { return split_mentioned_in(paths[i]) != split_mentioned_in(path); };
   Assignment result;
   for (const auto& [reversed, image] : file.images) {
@@ -337,7 +337,7 @@ bool pair_coco_masks(Index& index, const std::string& path, const std::string& s
   if (!rival.empty()) index.doubts.push_back(fmt::format("the COCO files {} and {} list the same images", rival, path));
   if (paired == 0) return false;
   if (paired < file.images.size())
-    index.findings.push_back({Finding::kUnreadTable,
+    index.findings.push_back({Finding::kLeftOut,
                               fmt::format("{} of the {} images of a COCO file were not found, or not uniquely",
                                           file.images.size() - paired, file.images.size()),
                               path});
@@ -366,7 +366,7 @@ void draw_coco_masks(ImageFiles& files, const DecodeOptions& options) {
   for (const auto& [path, file] : *parsed)
     if (file.unused > 0)
       files.findings.push_back(
-          {Finding::kDoubtfulMasks,
+          {Finding::kMasks,
            fmt::format("{} COCO annotations have no shape or no image, and count as background", file.unused), path});
   // `parsed` is captured because `sources` points into it.
   files.read = [read = std::move(files.read), parsed, sources, values](const std::string& name) {

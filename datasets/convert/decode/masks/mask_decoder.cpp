@@ -103,10 +103,12 @@ bool has_odd_white(const std::vector<int32_t>& values) {
 }
 
 /// Returns a finding that lists the values `found`, and their `classes` if those differ.
-Finding mask_values_finding(const std::vector<int32_t>& found, const std::map<int32_t, uint8_t>& classes) {
+Finding mask_values_finding(const std::vector<int32_t>& found, const std::map<int32_t, uint8_t>& classes,
+                            const DecodeOptions& options) {
   std::vector<int32_t> numbers;
   for (const int32_t value : found) numbers.push_back(classes.at(value));
-  return {found.size() == 1 ? Finding::kDoubtfulMasks : Finding::kMasks,
+  // A site may have no image that shows the foreground.
+  return {found.size() == 1 && options.data_dependent ? Finding::kDoubtfulMasks : Finding::kMasks,
           found.back() == 0
               ? "All masks are empty."
               : fmt::format("The masks have the values {}{}; 0 is the background.", mask_values_text(found),
@@ -384,7 +386,7 @@ std::map<int32_t, uint8_t> MaskDecoder::guess_classes(RawSplit& train, std::set<
     train.findings.push_back({Finding::kMasks, fmt::format("A few stray pixels with {:.100} count as background.",
                                                            mask_values_text(strays))});
   }
-  train.findings.push_back(mask_values_finding(found, classes));
+  train.findings.push_back(mask_values_finding(found, classes, options_));
   return classes;
 }
 

@@ -100,13 +100,13 @@ void read_nnunet_declarations(ImageFiles& files, const ReadOptions& options, std
 }
 
 /// Records what the paths and a dataset.json of `files` say about their channels and masks. Appends the mask values
-/// that are declared as unannotated to `ignored`. Only warns if that file cannot be read.
+/// that are declared as unannotated to `ignored`. Adds a note if that file cannot be read.
 void read_declarations(ImageFiles& files, const ReadOptions& options, std::vector<int32_t>& ignored) try {
   name_contrasts_by_paths(files);
   read_nnunet_declarations(files, options, ignored);
 } catch (const std::exception&) {
   files.findings.push_back(
-      {Finding::kDoubtfulMasks, "it has no readable dataset.json, so all values of its masks are classes"});
+      {Finding::kMasks, "it has no readable dataset.json, so all values of its masks are classes"});
 }
 
 /// Reports the images that do not fit their `partner` ("masks" or "conditions"), if there are any `problems`. Logs a
