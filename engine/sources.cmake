@@ -87,6 +87,7 @@ set(AGON_DISTRIBUTED_SOURCES
     engine/checkpoint/checkpoint_reader.cpp
     engine/checkpoint/checkpoint_writer.cpp
     engine/checkpoint/loop_checkpoint.cpp
+    engine/checkpoint/own_state_files.cpp
     engine/checkpoint/run_state.cpp
     engine/comm/communicator.cpp
     engine/comm/environment.cpp
@@ -105,6 +106,7 @@ set(AGON_DISTRIBUTED_SOURCES
     engine/distributed/message_batch.cpp
     engine/distributed/mixing.cpp
     engine/distributed/model_collectives.cpp
+    engine/distributed/own_state.cpp
     engine/distributed/replicas.cpp
     engine/distributed/router.cpp
     engine/distributed/screening.cpp

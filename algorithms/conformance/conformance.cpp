@@ -17,6 +17,7 @@
 #include "engine/checkpoint/checkpoint_files.h"
 #include "engine/comm/threads.h"
 #include "engine/distributed/replicas.h"
+#include "engine/distributed/training_loop.h"
 #include "engine/io/checksum.h"
 #include "engine/text.h"
 
@@ -335,6 +336,23 @@ std::string on_points_and_images(const Assignments& overrides) {
   return "";
 }
 
+/// Checks that worker 1 has the same own models and buffers after it has rejoined as before it failed, after iteration
+/// `failure`. Returns "" or an error message.
+std::string check_own_state(const Settings& base, const DataSource& data, int64_t failure) {
+  const auto state_at = [&](const Settings& settings, int64_t iteration) {
+    Trainer trainer(settings, data);
+    while (trainer.iteration() < iteration && trainer.step()) continue;
+    return trainer.context().world().loop().own_state.of(1);
+  };
+  Settings undisturbed = base;
+  for (const char* assignment : {"world.crash=[]", "world.join=[]"}) undisturbed.set(assignment);
+  const WorkerState before = state_at(undisturbed, failure);
+  for (const auto& [name, values] : state_at(base, 2 * failure))
+    if (values != before.at(name))
+      return fmt::format("its \"{}\", which no collective sends, has changed; leave it alone in reset_workers()", name);
+  return "";
+}
+
 /// Runs the checks of plan, processes and checkpoints while a worker fails and rejoins.
 std::string check_failing_worker(const Settings& base, const DataSource& data) {
   if (config_of(base).world.workers < 2) return "";
@@ -343,11 +361,12 @@ std::string check_failing_worker(const Settings& base, const DataSource& data) {
   settings.set_integer("run.iterations", 3 * period);
   settings.set(fmt::format("world.crash=[\"{}:1\"]", period));
   settings.set(fmt::format("world.join=[\"{}:1\"]", 2 * period));
+  std::string found = algorithm_of(base).is_program ? check_own_state(settings, data, period) : "";
   for (const auto check : {check_plan, check_processes, check_checkpoints})
-    if (const std::string found = check(settings, data); !found.empty())
-      return fmt::format("when worker 1 fails after iteration {} and rejoins after iteration {}, {}", period,
-                         2 * period, found);
-  return "";
+    if (found.empty()) found = check(settings, data);
+  if (found.empty()) return "";
+  return fmt::format("when worker 1 fails after iteration {} and rejoins after iteration {}, {}", period, 2 * period,
+                     found);
 }
 
 std::string check_faults(const Assignments& overrides) {
@@ -513,7 +532,7 @@ const std::vector<ConformanceCheck>& conformance_checks() {
        check_processes},
       {"checkpoints", "resuming from any checkpoint is bitwise identical", on_points_and_images<check_checkpoints>,
        check_checkpoints},
-      {"faults", "the plan, processes and checkpoints checks pass when a worker fails and rejoins", check_faults,
+      {"faults", "a worker that fails and rejoins keeps its own state, and the checks above still pass", check_faults,
        check_failing_worker},
       {"data", "the data of each worker change the result", check_data, check_worker_data},
       {"recipe", "penalties, EMA, schedules, a frozen backbone and a teacher work, on any processes and after resuming",

@@ -87,10 +87,12 @@ class Algorithm {
 
   /// Removes a failed worker, with its models and data.
   void remove_worker(int64_t worker) { context_.state().remove_worker(worker); }
-  /// Adds a joining worker, with a copy of the models of worker `source`.
-  void add_worker(int64_t worker, int64_t source) {
-    context_.state().add_worker(worker, source);
+  /// Adds a joining worker, with a copy of the shared models of worker `source`. Returns true if the worker is local,
+  /// and its own models and buffers start afresh.
+  bool add_worker(int64_t worker, int64_t source) {
+    const bool starts_afresh = context_.state().add_worker(worker, source);
     reset_workers({worker});
+    return starts_afresh;
   }
   /// Discards the in-flight work of `workers`, after they joined or an iteration was interrupted.
   virtual void reset_workers(const std::vector<int64_t>& workers) { (void)workers; }

@@ -1,6 +1,7 @@
 #include "algorithms/core/program.h"
 
 #include <cctype>
+#include <ranges>
 #include <set>
 
 #include "algorithms/core/options.h"
@@ -32,6 +33,28 @@ std::vector<std::string> file_names(const std::vector<Model>& models) {
   return names;
 }
 
+/// Returns the sites' own replicas of `model` that this process may save: the first under `name`, and if they are
+/// several, each under a name of its own. Real sites keep theirs, and simulated ones send them to rank 0. Collective.
+std::vector<Program::TrainedModel> results_of_sites(const TrainContext& context, const Model& model,
+                                                    const std::string& name) {
+  const Settings& settings = context.settings();
+  const bool are_real = settings.text("data.sites").empty() && settings.text("data.site_column").empty();
+  const Membership& membership = context.membership();
+  const BatchedModel& batched = model.batched();
+  const auto weights_of = [&](int64_t worker) -> GeneratorWeights {
+    if (!are_real) return model.impl().tape->fetch(batched, worker).value_or(GeneratorWeights());
+    const int64_t replica = membership.replica_of(worker).index();
+    return {batched.replica_weights(replica), batched.replica_state(replica)};
+  };
+  std::vector<Program::TrainedModel> results;
+  for (const int64_t worker : are_real ? membership.local_workers() : membership.owners())
+    results.push_back(
+        {fmt::format("{}-worker-{}", name, worker), batched.shared_network(), weights_of(worker), are_real});
+  if (results.size() > 1) results.insert(results.begin(), results.front());
+  if (!results.empty()) results.front().name = name;
+  return results;
+}
+
 }  // namespace
 
 std::vector<Program::TrainedModel> Program::fetch_results() {
@@ -40,11 +63,19 @@ std::vector<Program::TrainedModel> Program::fetch_results() {
     world.loop().preview([&] {
       const std::vector<Model> models = results();
       const std::vector<std::string> names = file_names(models);
-      for (const Model& model : models) {
+      for (const auto& [model, name] : std::views::zip(models, names)) {
         model.impl().check_buffers();
-        const int64_t worker = model.batched().on_server() ? 0 : workers().owners().front();
-        trained.push_back({names[trained.size()], model.batched().shared_network(),
-                           model.impl().tape->fetch(model.batched(), worker).value_or(GeneratorWeights())});
+        const BatchedModel& batched = model.batched();
+        if (has_sites() && world.loop().own_state.has(batched)) {
+          std::ranges::move(results_of_sites(context(), model, name), std::back_inserter(trained));
+          continue;
+        }
+        if (has_sites() && !batched.on_server())  // Every site gets the results.
+          world.loop().note_outgoing(
+              fmt::format("the weights of the {}, to the server and other sites", model.impl().name()));
+        const int64_t worker = batched.on_server() ? 0 : workers().owners().front();
+        trained.push_back(
+            {name, batched.shared_network(), model.impl().tape->fetch(batched, worker).value_or(GeneratorWeights())});
       }
     });
   });

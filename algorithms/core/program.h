@@ -17,7 +17,8 @@ class Program : public Algorithm {
 
   /// Returns the models that are the result of the run. The run folder and each site get them as NAME.safetensors, by
   /// the name of the network, and an EMA that is returned with its model as NAME-ema. For a model on the workers, the
-  /// first alive worker's replica is saved. The restrictions of samples() apply here too.
+  /// first alive worker's replica is saved. At sites, however, a model that no collective has sent stays there: each
+  /// site saves its own, and the server none. The restrictions of samples() apply here too.
   virtual std::vector<Model> results() = 0;
   /// Returns images [B, H, W, 1, 3 or 4] in [-1, 1] for samples/ and the report; or points [B, 2] if the data are
   /// points; or an undefined value for no samples. Images on the workers are gathered. The models are in evaluation
@@ -29,10 +30,12 @@ class Program : public Algorithm {
   struct TrainedModel {
     std::string name;  ///< file name, without the extension
     std::shared_ptr<const Network> network;
-    GeneratorWeights weights;  ///< empty except on rank 0
+    GeneratorWeights weights;  ///< empty except on rank 0, unless `is_own`
+    bool is_own = false;       ///< belongs to a worker of this process, and must not leave it
   };
-  /// Calls results(), and copies the models' weights to rank 0. Collective. Throws Error(kUsage) if the models' names
-  /// cannot be used as file names.
+  /// Calls results(), and copies the models' weights to rank 0, except the own models of sites. If a process has
+  /// several workers at sites, these models are also listed for each of them, as NAME-worker-N. Collective. Throws
+  /// Error(kUsage) if the models' names cannot be used as file names.
   std::vector<TrainedModel> fetch_results();
   /// Holds the elements of samples().
   struct HostSamples {

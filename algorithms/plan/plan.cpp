@@ -180,8 +180,9 @@ class DryRun {
       return;
     }
     program->fetch_samples();
+    std::set<const Network*> own;  // This dry run has the workers of all sites, but a site saves only its own.
     for (const Program::TrainedModel& model : program->fetch_results())
-      result_parameters += model.network->parameters();
+      if (!model.is_own || own.insert(model.network.get()).second) result_parameters += model.network->parameters();
   }
 
   /// Returns the first iteration whose schedule position is at least `planned`, or `iterations` + 1. Uses bisection.

@@ -4,6 +4,8 @@
 #include <nlohmann/json.hpp>
 #include <vector>
 
+#include "algorithms/checkpoint/fingerprint.h"
+#include "engine/checkpoint/own_state_files.h"
 #include "engine/comm/communicator.h"
 #include "kernels/error.h"
 #include "kernels/runtime/log.h"
@@ -45,6 +47,12 @@ bool Checkpointer::load_latest(const CheckpointTarget& target) {
 void Checkpointer::load(const std::string& path, const CheckpointTarget& target) {
   std::vector<std::string> damaged;
   if (!read_checkpoint(path, target, damaged)) fail(ErrorCode::kData, "{}", damaged.front());
+}
+
+std::optional<int64_t> Checkpointer::recover(int64_t worker) const {
+  if (!enabled()) return std::nullopt;
+  return recover_own_state(folder_, context_.world(), worker,
+                           [&](const std::string& stored) { return is_resumable(stored, fingerprint_); });
 }
 
 }  // namespace agon

@@ -3,6 +3,7 @@
 #include <chrono>
 #include <cstdint>
 #include <functional>
+#include <optional>
 #include <string>
 
 #include <nlohmann/json_fwd.hpp>
@@ -43,6 +44,8 @@ class Checkpointer {
   /// Loads the checkpoint at `path`. Collective: every rank must call it. Throws Error(kData) if it is damaged or
   /// belongs to another run.
   static void load(const std::string& path, const CheckpointTarget& target);
+  /// Looks in this rank's parts for the own state of `worker`; see recover_own_state(). Not collective.
+  std::optional<int64_t> recover(int64_t worker) const;
 
  private:
   using Clock = std::chrono::steady_clock;

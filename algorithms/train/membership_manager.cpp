@@ -4,10 +4,12 @@
 #include <nlohmann/json.hpp>
 
 #include "algorithms/core/options.h"
+#include "algorithms/train/checkpointer.h"
 #include "engine/checkpoint/run_state.h"
 #include "engine/comm/communicator.h"
 #include "engine/distributed/collectives.h"
 #include "engine/distributed/screening.h"
+#include "engine/distributed/training_loop.h"
 #include "engine/io/checksum.h"
 #include "engine/text.h"
 #include "kernels/runtime/log.h"
@@ -15,11 +17,17 @@
 namespace agon {
 
 MembershipManager::MembershipManager(const Settings& settings, TrainContext& context, Algorithm& algorithm,
-                                     const Observers& observers, bool rolls_back)
+                                     const Observers& observers, const Checkpointer& checkpointer, bool rolls_back)
     : context_(context),
       algorithm_(algorithm),
       observers_(observers),
+      checkpointer_(checkpointer),
       schedule_(settings, context.gan().workers, iterations_of(settings), context.gan().seed) {
+  OwnState& own_state = context.world().loop().own_state;
+  if (context.is_site())
+    for (const int64_t worker : context.membership().local_workers()) own_state.expect(worker);
+  for (const Event& event : schedule_.events())
+    if (event.kind == "joined") own_state.expect(event.worker);
   const std::vector<int64_t> initial = schedule_.alive(1);
   for (int64_t worker = 0; worker < context.gan().workers; ++worker) {
     const bool joins_later = !std::ranges::binary_search(initial, worker);
@@ -29,6 +37,11 @@ MembershipManager::MembershipManager(const Settings& settings, TrainContext& con
 
 bool MembershipManager::is_connected(int64_t worker) const {
   return context_.world().processes().is_connected(context_.membership().rank_of(worker));
+}
+
+void MembershipManager::add_worker(int64_t worker, int64_t source) {
+  if (algorithm_.add_worker(worker, source))
+    log_warning("worker {} has no saved state, so its own models and buffers start afresh", worker);
 }
 
 void MembershipManager::record(const Event& event) {
@@ -63,10 +76,12 @@ void MembershipManager::apply_schedule() {
       log_warning("world.join is ignored at iteration {}: worker {} is already alive", world.iteration(), event.worker);
     const bool has_happened = joins ? is_alive : !is_alive;
     if (has_happened || workers.alive().empty() || !is_connected(event.worker)) continue;
-    if (joins)
-      algorithm_.add_worker(event.worker, workers.is_alive(event.source) ? event.source : workers.alive().front());
-    else
+    if (joins) {
+      add_worker(event.worker, workers.is_alive(event.source) ? event.source : workers.alive().front());
+    } else {
+      world.loop().own_state.keep(event.worker);  // A simulated failure loses nothing, as if it followed a checkpoint.
       algorithm_.remove_worker(event.worker);
+    }
     record(event);
   }
 }
@@ -166,7 +181,12 @@ void MembershipManager::rejoin_workers(const std::function<bool(int rank)>& is_b
   if (schedule_.scales_with_run()) next_iteration = context_.world().processes().broadcast(next_iteration);
   for (const int64_t worker : schedule_.alive(next_iteration)) {
     if (workers.is_alive(worker) || !is_back(workers.rank_of(worker))) continue;
-    algorithm_.add_worker(worker, source);
+    OwnState& own_state = context_.world().loop().own_state;
+    const bool is_local = workers.rank_of(worker) == context_.world().processes().rank();
+    if (is_local && !own_state.empty() && !own_state.kept().contains(worker))
+      if (const std::optional<int64_t> saved_at = checkpointer_.recover(worker))
+        log_info("worker {} continues with its own models and buffers of iteration {}", worker, *saved_at);
+    add_worker(worker, source);
     record({iteration, worker, "joined", source});
   }
 }

@@ -14,6 +14,7 @@
 
 namespace agon {
 
+class Checkpointer;
 class RunState;
 
 /// Reports that process failures have left the run without workers.
@@ -32,7 +33,7 @@ class MembershipManager {
   /// event; all later changes go to Observer::on_event(). If the run `rolls_back` to a checkpoint, disconnected workers
   /// stay until roll_back() reports them as lost. The references must outlive this object.
   MembershipManager(const Settings& settings, TrainContext& context, Algorithm& algorithm, const Observers& observers,
-                    bool rolls_back);
+                    const Checkpointer& checkpointer, bool rolls_back);
 
   /// Returns whether the run has a worker.
   bool can_continue() const { return context_.membership().size() > 0; }
@@ -51,7 +52,8 @@ class MembershipManager {
   void remove_failed_workers(const std::string& last_checkpoint);
 
   /// Readmits `ranks`, which have reconnected, between two iterations. Rank 0 broadcasts the run's state, and their
-  /// workers rejoin with copies of an alive worker's models. Throws InvalidState if the settings do not permit that.
+  /// workers rejoin with copies of an alive worker's shared models, and with their own state from their rank's last
+  /// checkpoint. Throws InvalidState if the settings do not permit that.
   void readmit(const std::vector<int>& ranks);
 
   /// Updates membership after a checkpoint was loaded: removes `workers_without_state` and the workers of disconnected
@@ -79,6 +81,8 @@ class MembershipManager {
   void set_alive(const RunState& state, const std::vector<int64_t>& alive);
   /// Adds the removed workers of the ranks that `is_back` selects, unless the schedule excludes them. Collective.
   void rejoin_workers(const std::function<bool(int rank)>& is_back);
+  /// Adds `worker` with copies of the shared models of `source`, and gives it its own state. Collective.
+  void add_worker(int64_t worker, int64_t source);
   /// Returns whether the process of `worker` is connected.
   bool is_connected(int64_t worker) const;
   /// Stores an event and passes it to the observers.
@@ -87,6 +91,7 @@ class MembershipManager {
   TrainContext& context_;
   Algorithm& algorithm_;
   const Observers& observers_;
+  const Checkpointer& checkpointer_;
   const FaultSchedule schedule_;
   std::vector<Event> events_;
 };

@@ -79,7 +79,8 @@ struct TrainedModels {
   PixelInfo pixels = {};                               ///< What the pixels of a Program's data mean.
   std::vector<uint8_t> mask_values = {};               ///< The mask values of a Program's data; see Annotations.
 
-  /// Writes each model and the generator's teacher to `folder`, and returns the path of the first. Throws Error(kRun).
+  /// Writes each model and the generator's teacher to `folder`, and returns the path of the first, if any. Throws
+  /// Error(kRun).
   std::string save(const Folder& folder) const;
 };
 

@@ -144,7 +144,7 @@ class ProgramOutputs final : public RunOutputs {
   RunResult gather() override {
     RunResult result{.of_program = program_.fetch_results()};
     GeneratorWeights concatenated;
-    for (const auto& [name, network, weights] : result.of_program) {
+    for (const auto& [name, network, weights, is_own] : result.of_program) {
       if (!weights.is_finite())
         throw Diverged(
             "training diverged: a weight of the {} is NaN or infinite at iteration {}; try a lower learning rate", name,
@@ -157,7 +157,8 @@ class ProgramOutputs final : public RunOutputs {
   }
 
   void broadcast(RunResult& result) override {
-    for (auto& [name, network, weights] : result.of_program) {
+    for (auto& [name, network, weights, is_own] : result.of_program) {
+      if (is_own) continue;
       weights.weights.resize(network->parameters());
       weights.state.resize(network->state());
       for (std::vector<float>* values : {&weights.weights, &weights.state})

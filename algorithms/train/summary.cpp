@@ -50,7 +50,7 @@ std::string TrainedModels::save(const Folder& folder) const {
     generator->save(folder / "generator.safetensors");
     return folder / "generator.safetensors";
   }
-  for (const auto& [name, network, weights] : of_program) {
+  for (const auto& [name, network, weights, is_own] : of_program) {
     ModelMetadata metadata = describe_model(*network);
     // For a network that takes an image, record how the data were read, so that `agon sample` reads new images alike.
     if (!network->input(network->inputs() - 1).flat()) {
@@ -59,7 +59,7 @@ std::string TrainedModels::save(const Folder& folder) const {
     }
     write_model_file(folder / (name + ".safetensors"), model_kind(*network), *network, {weights}, metadata);
   }
-  return folder / (of_program.front().name + ".safetensors");
+  return of_program.empty() ? "" : folder / (of_program.front().name + ".safetensors");
 }
 
 Summary detail::summarize(TrainContext& context, const GeneratorWeights& generator) {

@@ -50,9 +50,9 @@ struct Trainer::Impl {
         algorithm(make_algorithm(context)),
         fingerprint(run_fingerprint(settings, context, data)),
         outputs(make_outputs(context, *algorithm, data, observers)),
-        membership(settings, context, *algorithm, observers, rolls_back),
         run(context.config().run),
         checkpointer(context, observers, fingerprint, run.keep_checkpoints),
+        membership(settings, context, *algorithm, observers, checkpointer, rolls_back),
         progress(context, *algorithm, observers) {
     context.schedule() = RunSchedule(iterations_of(settings), run.rescheduled);
     if (data.test && !data.sites) check_alike(data.train, data.train.name(), *data.test, data.test->name());
@@ -348,11 +348,11 @@ struct Trainer::Impl {
   const std::string fingerprint;
   Observers observers;
   const std::unique_ptr<RunOutputs> outputs;
-  MembershipManager membership;
   const RunConfig::Run& run;
 
   // The actions around the algorithm.
   Checkpointer checkpointer;
+  MembershipManager membership;
   ProgressLogger progress;
   Stopwatch training_time;
   Stopwatch elapsed_time;  // Includes the actions between iterations.

@@ -63,6 +63,12 @@ std::vector<std::string> list_checkpoints(const std::string& folder) {
   return paths;
 }
 
+std::vector<std::string> list_parts(const std::string& folder) {
+  std::vector<std::string> paths = list_checkpoint_files(folder);
+  std::erase_if(paths, [](const std::string& path) { return !is_part(path); });
+  return paths;
+}
+
 void free_disk_space(const std::string& folder, const std::string& previous, int64_t keep) {
   const std::vector<std::string> checkpoints = list_checkpoints(folder);
   const std::vector<std::string> files = list_checkpoint_files(folder);

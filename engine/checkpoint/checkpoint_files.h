@@ -24,6 +24,9 @@ int64_t iteration_of(const std::string& path);
 /// Returns the paths of the main files in `folder`, oldest first.
 std::vector<std::string> list_checkpoints(const std::string& folder);
 
+/// Returns the paths of the parts in `folder`, oldest first.
+std::vector<std::string> list_parts(const std::string& folder);
+
 /// Removes the oldest checkpoint if the disk has no space for the next one, and writing that would remove the oldest
 /// anyway. Does nothing unless `previous`, which is known to be intact, is the newest checkpoint and would remain.
 void free_disk_space(const std::string& folder, const std::string& previous, int64_t keep);

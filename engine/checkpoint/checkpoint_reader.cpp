@@ -9,9 +9,11 @@
 #include "engine/checkpoint/checkpoint.h"
 #include "engine/checkpoint/checkpoint_files.h"
 #include "engine/checkpoint/checkpoint_format.h"
+#include "engine/checkpoint/own_state_files.h"
 #include "engine/checkpoint/run_state.h"
 #include "engine/comm/communicator.h"
 #include "engine/distributed/collectives.h"
+#include "engine/distributed/training_loop.h"
 #include "engine/io/folder.h"
 #include "engine/io/safetensors.h"
 #include "engine/text.h"
@@ -66,15 +68,18 @@ class CheckpointReader {
   /// Returns whether open_parts() has found workers in the index of parts.
   bool has_parts() const { return !locations_.empty(); }
 
-  /// Opens and verifies the files that hold the rows of the local workers.
-  void open_parts(const Membership& membership) {
-    const std::vector<int64_t>& workers = membership.local_workers();
+  /// Opens and verifies the files that hold the rows of the local workers, or their own state while they are away.
+  void open_parts(const World& world) {
+    const Membership& membership = world.membership();
+    const auto is_local = [&](int64_t worker) { return membership.rank_of(worker) == world.processes().rank(); };
     const std::vector<UntrustedJson> parts = description_.at("parts").list(0, membership.workers());
-    if (parts.empty() && !workers.empty()) open_main_file();  // A single process has written all workers into it.
+    const bool has_state = !membership.local_workers().empty() || !world.loop().own_state.empty();
+    if (parts.empty() && has_state) open_main_file();  // A single process has written all workers into it.
     for (const UntrustedJson& part : parts) {
       const std::vector<int64_t> stored = part.at("workers").worker_ids(membership.workers());
-      const bool has_local_worker = std::ranges::find_first_of(stored, workers) != stored.end();
-      if (!has_local_worker) continue;
+      const std::vector<int64_t> away =
+          part.contains("away") ? part.at("away").worker_ids(membership.workers()) : std::vector<int64_t>();
+      if (std::ranges::none_of(stored, is_local) && std::ranges::none_of(away, is_local)) continue;
       const std::string name = part.at("file").text(200);  // empty for rank 0, whose workers are in the main file
       const std::string checksum = part.at("checksum").text(100);
       const int64_t index = name.empty() ? kMainFile : std::ssize(parts_);
@@ -90,6 +95,13 @@ class CheckpointReader {
       for (int64_t row = 0; row < std::ssize(stored); ++row)
         locations_[stored[row]] = {.part = index, .row = row, .rows = std::ssize(stored)};
     }
+  }
+
+  /// Replaces OwnState::kept() by the states in the open files.
+  void read_kept(World& world) const {
+    world.loop().own_state.kept().clear();
+    if (main_file_) read_kept_states(*main_file_, world);
+    for (const SafetensorsFile& part : parts_) read_kept_states(part, world);
   }
 
   /// Returns a worker's `count` floats of the tensor `name`, which is stored as [rows, count] or, if `flat`, as
@@ -294,7 +306,7 @@ std::string read_local_state(const std::string& path, const CheckpointTarget& ta
   world.set_owners(saved.owners());
   std::string part_error;
   try {
-    checkpoint.open_parts(world.membership());
+    checkpoint.open_parts(world);
   } catch (const InvalidState&) {
     throw;
   } catch (const RefusedFile& error) {
@@ -308,6 +320,7 @@ std::string read_local_state(const std::string& path, const CheckpointTarget& ta
   if (part_error.empty())
     for (const StateRegistry::Rows& rows : state.rows()) read_rows(checkpoint, rows, world);
   saved.restore();
+  if (part_error.empty()) checkpoint.read_kept(world);
   state.restore_metrics(description.at("losses"));
   target.restore_trainer(description.at("trainer"));
   return part_error;
@@ -379,8 +392,7 @@ bool read_checkpoint(const std::string& path, const CheckpointTarget& target, st
     damaged.push_back(fmt::format("no connected site has its part of {}", path));
     return false;
   }
-  if (!part_error.empty())
-    log_warning("{}; this site's workers restart with copies of another site's models", part_error);
+  if (!part_error.empty()) log_warning("{}; this site's workers rejoin as after a failure", part_error);
   return true;
 }
 

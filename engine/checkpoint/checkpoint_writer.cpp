@@ -10,10 +10,12 @@
 #include "engine/checkpoint/checkpoint.h"
 #include "engine/checkpoint/checkpoint_files.h"
 #include "engine/checkpoint/checkpoint_format.h"
+#include "engine/checkpoint/own_state_files.h"
 #include "engine/checkpoint/run_state.h"
 #include "engine/comm/communicator.h"
 #include "engine/distributed/collectives.h"
 #include "engine/distributed/screening.h"
+#include "engine/distributed/training_loop.h"
 #include "engine/diverged.h"
 #include "engine/io/checksum.h"
 #include "engine/io/files.h"
@@ -87,6 +89,7 @@ uint64_t write_part(const std::string& path, World& world, const std::string& fi
   for (const auto& [name, model] : world.state().models())
     if (!model->on_server()) add_model(writer, name, *model, world);
   for (const StateRegistry::Rows& rows : world.state().rows()) add_rows(writer, rows, world);
+  const std::deque<WorkerState> counters = add_own_state(writer, world);
   writer.metadata(checkpoint_format::kFingerprint, fingerprint);
   return writer.write(path);
 }
@@ -180,22 +183,37 @@ PartStatus try_write_part(const std::string& path, World& world, const std::stri
   return status;
 }
 
+/// Returns the workers of `rank` that are not alive.
+std::vector<int64_t> absent_workers(const Membership& membership, int rank) {
+  std::vector<int64_t> absent;
+  for (int64_t worker = 0; worker < membership.workers(); ++worker)
+    if (membership.rank_of(worker) == rank && !membership.is_alive(worker)) absent.push_back(worker);
+  return absent;
+}
+
 /// Lists the file, the checksum and the workers of each rank, for the main file `path`. Rank 0 has the file "".
 nlohmann::json index_of_parts(const std::string& path, const World& world, const std::vector<PartStatus>& statuses) {
   std::map<int, std::vector<int64_t>> workers_by_rank;
   for (const int64_t worker : world.membership().owners())
     workers_by_rank[world.membership().rank_of(worker)].push_back(worker);
   const int processes = world.processes().size();
+  for (int rank = 1; rank < processes; ++rank)  // A part may hold only the own state of workers that are away.
+    if (statuses[rank].checksum != 0 && !absent_workers(world.membership(), rank).empty())
+      workers_by_rank.try_emplace(rank);
+  if (!world.loop().own_state.kept().empty()) workers_by_rank.try_emplace(0);
   nlohmann::json parts = nlohmann::json::array();
-  for (const auto& [rank, workers] : workers_by_rank)
-    parts.push_back({{"file", rank == 0 ? "" : fs::path(part_path(path, rank, processes)).filename().string()},
-                     {"checksum", checksum_text(statuses[rank].checksum)},
-                     {"workers", workers}});
+  for (const auto& [rank, workers] : workers_by_rank) {
+    nlohmann::json part{{"file", rank == 0 ? "" : fs::path(part_path(path, rank, processes)).filename().string()},
+                        {"checksum", checksum_text(statuses[rank].checksum)},
+                        {"workers", workers}};
+    if (!world.loop().own_state.empty()) part["away"] = absent_workers(world.membership(), rank);
+    parts.push_back(std::move(part));
+  }
   return parts;
 }
 
 /// Writes the parts of all ranks except rank 0, whose workers are in the main file. Returns the main file's index of
-/// parts on rank 0: [{"file", "checksum", "workers"}, ...]. Collective.
+/// parts on rank 0: [{"file", "checksum", "workers", "away"}, ...], where "away" is optional. Collective.
 nlohmann::json write_parts(const std::string& path, World& world, const std::string& fingerprint, int64_t keep) {
   Communicator& processes = world.processes();
   const std::string own_part = part_path(path, processes.rank(), processes.size());
@@ -207,7 +225,8 @@ nlohmann::json write_parts(const std::string& path, World& world, const std::str
   // If the part exists, an earlier checkpoint of this iteration lists it, so it must not be removed after an error.
   std::error_code ignored;
   const bool is_new = !fs::exists(own_part, ignored);
-  const bool has_part = !world.is_server() && !world.membership().local_workers().empty();
+  const bool has_state = !world.membership().local_workers().empty() || !world.loop().own_state.kept().empty();
+  const bool has_part = !world.is_server() && has_state;
   if (has_part) status = try_write_part(own_part, world, fingerprint);
 
   // If rank 0 fails before it answers, the part is kept, because the checkpoint may have been committed.
@@ -248,6 +267,7 @@ std::string write_checkpoint(const std::string& folder, World& world, const Chec
     writer.add(name + ".learning_rates", "F32", {std::ssize(rates[name])}, rates[name].data());
   }
   for (const StateRegistry::Rows& rows : world.state().rows()) add_rows(writer, rows, world);
+  const std::deque<WorkerState> counters = add_own_state(writer, world);
   const nlohmann::json losses = world.state().metrics();
   const nlohmann::json parts =
       world.is_distributed() ? write_parts(path, world, info.fingerprint, keep) : nlohmann::json::array();

@@ -310,7 +310,7 @@ void StateRegistry::remove_worker(int64_t worker) {
   realign_rows(local_before);
 }
 
-void StateRegistry::add_worker(int64_t worker, int64_t source) {
+bool StateRegistry::add_worker(int64_t worker, int64_t source) {
   std::vector<int64_t> alive = world_.membership().alive();
   alive.insert(std::lower_bound(alive.begin(), alive.end(), worker), worker);
   // Replicas are sorted by worker, so on its own rank the new worker shifts the later ones up, perhaps the source too.
@@ -330,6 +330,7 @@ void StateRegistry::add_worker(int64_t worker, int64_t source) {
         grown.push_back(model);
         insert_replica(*model, position);
       }
+      if (world_.loop().own_state.has(*model)) continue;
       copy_model(world_, *model, source, source_replica, worker, new_replica);
       copies.push_back(transfer_of_copy(*model, source, worker));
     }
@@ -341,6 +342,7 @@ void StateRegistry::add_worker(int64_t worker, int64_t source) {
   world_.trace().record_send(std::move(copies));
   world_.set_alive(std::move(alive));
   realign_rows(local_before);
+  return world_.loop().own_state.restore(worker);
 }
 
 void StateRegistry::migrate(BatchedModel& model, std::vector<int64_t> owners, bool with_optimizer_state) {

@@ -90,8 +90,9 @@ class StateRegistry {
   /// Removes a failed worker's replicas and rows. The last worker's models are kept for inspection. Throws Error(kRun)
   /// if other workers remain but the only discriminator was on this one.
   void remove_worker(int64_t worker);
-  /// Adds `worker`, and sends it a copy of the models of worker `source`, which must hold them. Collective.
-  void add_worker(int64_t worker, int64_t source);
+  /// Adds `worker`, and sends it a copy of the models of worker `source`, which must hold them. A program's own
+  /// models and buffers come from OwnState::restore() instead, whose result is returned. Collective.
+  bool add_worker(int64_t worker, int64_t source);
   /// Moves replica i of `model` to worker owners[i]; see migrate_models(). Collective.
   void migrate(BatchedModel& model, std::vector<int64_t> owners, bool with_optimizer_state);
   /// Declares that at most `count` workers hold a model, so that no worker can rejoin with a copy. Call it while the

@@ -49,7 +49,7 @@ class WorldTape final : public Tape {
     const Tensor x = memory_of(value);
     world_.loop().check_agreement(fmt::format("item() or to_host() of [{}, {}] on the {}", x.batch, x.shape.text(),
                                               on_server ? "server" : "workers"));
-    if (!on_server && value.impl().origin) world_.loop().note_outgoing(value, "everybody");
+    if (!on_server) world_.loop().note_outgoing(value, "everybody");
     std::vector<float> values = Tape::read(value);
     world_.transport().check_failures();
     if (!on_server) return collectives::all_gather(world_, std::move(values), x.size_per_replica());
@@ -455,8 +455,7 @@ Model TrainingLoop::add_model(std::shared_ptr<const Network> network, ModelOptio
   const std::string name = fmt::format("{} (model {})", network->name(), models.size());
   const Model model = adopt(world.state().add_model(name, network, options, place, world.membership().local_workers()));
   if (is_own) self_check(model.batched());  // A Trainer checks all its models.
-  if (place == Place::kWorkers)
-    note_outgoing(fmt::format("a copy of the {} with its optimizer, to a site that rejoins", network->name()));
+  if (place == Place::kWorkers && program_code == ProgramCode::kConstructor) own_state.add_model(name, model.batched());
   register_host_state(world.state(), name, model, options.optimizer.schedule);
   return model;
 }
@@ -632,6 +631,7 @@ Variable World::register_buffer(const std::string& name, const Value& initial) {
     state_->add(name, buffer);
   else
     state_->add(name, buffer.view());
+  if (!on_server && loop().program_code == TrainingLoop::ProgramCode::kConstructor) loop().own_state.add_buffer(name);
   const Variable variable(tape.shared_from_this(), buffer.view());
   variable.set(initial);
   return variable;

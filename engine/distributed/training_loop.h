@@ -5,6 +5,7 @@
 #include <set>
 
 #include "engine/autograd/tape.h"
+#include "engine/distributed/own_state.h"
 #include "engine/distributed/state_registry.h"
 #include "engine/io/folder.h"
 
@@ -60,6 +61,7 @@ struct TrainingLoop {
   std::string state_version() const;
 
   World& world;
+  OwnState own_state{world};               ///< of a Program; empty for other code
   bool is_own = false;                     ///< true if the user's code runs the training loop, false if a Trainer does
   Precision precision = Precision::kFp32;  ///< of the models that state none
   /// Says which code of a Program is running. Its constructor declares all state, and is not collective, because a

@@ -98,7 +98,8 @@ struct WorldOptions {
 /// World::register_buffer(). Copies refer to the same elements.
 class Variable {
  public:
-  /// Returns a copy of the elements, without gradient. A worker that has joined during the run starts with zeros.
+  /// Returns a copy of the elements, without gradient. In a Program, a worker that returns after a failure gets its own
+  /// elements back; in other algorithms, it starts with zeros.
   Value get() const;
   /// Replaces the elements. Throws Error(kUsage) if `value` has another shape or place.
   void set(const Value& value) const;

@@ -2,7 +2,9 @@
 #include "engine/distributed/collectives.h"
 #include "engine/distributed/training_loop.h"
 
+#include <algorithm>
 #include <cmath>
+#include <ranges>
 
 namespace agon {
 namespace {
@@ -49,10 +51,17 @@ BatchedModel& receiver(TrainingLoop& loop, const char* call, const Model& model,
   return model.batched();
 }
 
+/// Records that `model` is no worker's own any more, and neither are its moving averages.
+void share(TrainingLoop& loop, const Model& model) {
+  loop.own_state.share(model.batched());
+  for (const auto& [average, ema] : model.impl().averages) share(loop, average);
+}
+
 /// Notes that the workers send the weights of `model` to the `receiver`.
 void note_weights(TrainingLoop& loop, const Model& model, const char* receiver, bool with_optimizer_state = false) {
   loop.note_outgoing(fmt::format("the weights of the {}{}, to {}", model.impl().name(),
                                  with_optimizer_state ? " and its optimizer's state" : "", receiver));
+  share(loop, model);
 }
 
 /// Returns the kind of traffic that a model counts as.
@@ -215,7 +224,10 @@ void World::average(const Model& model, const std::vector<double>& weights) {
 
 void World::average(const Model& model, const Mixing& matrix, const Model& server, const AverageOptions& options) {
   note(loop().tape(Place::kWorkers), matrix);
-  note_weights(loop(), model, "the server", options.with_optimizer_state);
+  const bool has_receivers = std::ranges::any_of(std::views::iota(int64_t{0}, matrix.workers()),
+                                                 [&](int64_t row) { return !matrix.identity_row(row); });
+  note_weights(loop(), model, has_receivers ? "the server and other sites" : "the server",
+               options.with_optimizer_state);
   BatchedModel& models = receiver(loop(), "average()", model);
   collectives::average(*this, models, matrix, receiver(loop(), "average()", server, Place::kServer), kind_of(model),
                        options);
@@ -227,6 +239,7 @@ void World::all_reduce(const Model& model) {
     fail(ErrorCode::kUsage, "the {} has no gradients; call all_reduce() between backward(loss) and step()",
          impl.name());
   loop().note_outgoing(fmt::format("the gradients of the {}, to everybody", impl.name()));
+  share(loop(), model);
   collectives::all_reduce(*this, impl.batched);
 }
 

@@ -170,8 +170,7 @@ class Pix2pixAtSitesTest(SitesTest):
         self.agon("certificates keys --sites 4", program="pix2pix").wait()
         server = serve("", [PACED])
         self.assertEqual(join(1, "--check --json").result()["outgoing"],
-                         ["a copy of the discriminator with its optimizer, to a site that rejoins",
-                          "gradients of what the server has sent (16x16x3), to the server", "masks (16x16x1), to the server",
+                         ["gradients of what the server has sent (16x16x3), to the server", "masks (16x16x1), to the server",
                           'the metric "l1", to everybody'])
         sites = [join(n) for n in range(1, 5)]
         train_on()

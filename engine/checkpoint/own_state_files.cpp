@@ -1,0 +1,94 @@
+#include "engine/checkpoint/own_state_files.h"
+
+#include <algorithm>
+#include <cstring>
+#include <ranges>
+
+#include "engine/checkpoint/checkpoint_files.h"
+#include "engine/checkpoint/checkpoint_format.h"
+#include "engine/comm/communicator.h"
+#include "engine/distributed/training_loop.h"
+#include "engine/text.h"
+#include "kernels/runtime/log.h"
+
+namespace agon {
+namespace {
+
+std::string own_tensor_name(int64_t worker, const std::string& name) {
+  return fmt::format("worker {}/{}", worker, name);
+}
+
+/// Returns the workers that the metadata of `file` list under `key`, "alive" or "away".
+std::vector<int64_t> listed_workers(const SafetensorsFile& file, const char* key, const World& world) {
+  if (file.metadata("own").empty()) return {};
+  return UntrustedJson::parse(file.metadata("own"), file.path()).at(key).worker_ids(world.membership().workers());
+}
+
+/// Returns the own state of `worker` in `file`, or nullopt if the file does not list it. Leaves out an array that the
+/// file lacks, such as a moment of another optimizer. Throws Error(kData) if an array has another size.
+std::optional<WorkerState> read_own_state(const SafetensorsFile& file, World& world, int64_t worker) {
+  const std::vector<int64_t> alive = listed_workers(file, "alive", world);
+  const int64_t row = std::ranges::find(alive, worker) - alive.begin();
+  const bool has_row = row < std::ssize(alive);
+  if (!has_row && !std::ranges::contains(listed_workers(file, "away", world), worker)) return std::nullopt;
+  WorkerState state;
+  for (const auto& [name, count] : world.loop().own_state.sizes()) {
+    if (const std::string own_name = own_tensor_name(worker, name); file.contains(own_name)) {
+      state[name] = file.at(own_name, "F32", {count}).values<float>();
+    } else if (const SafeTensor* rows = has_row ? file.find(name) : nullptr) {
+      const size_t bytes = count * sizeof(float);
+      if (rows->dtype != "F32" || rows->bytes != alive.size() * bytes)
+        fail(ErrorCode::kData, "expected {} x {} values of \"{}\" in {}", alive.size(), count, name, file.path());
+      state[name].resize(count);
+      std::memcpy(state[name].data(), rows->data + row * bytes, bytes);
+    }
+  }
+  return state;
+}
+
+}  // namespace
+
+std::deque<WorkerState> add_own_state(SafetensorsWriter& writer, World& world) {
+  OwnState& own = world.loop().own_state;
+  if (own.empty()) return {};
+  const auto add = [&](int64_t worker, const WorkerState& state) {
+    for (const auto& [name, values] : state)
+      writer.add(own_tensor_name(worker, name), "F32", {std::ssize(values)}, values.data());
+  };
+  const std::vector<int64_t>& alive = world.membership().local_workers();
+  std::deque<WorkerState> counters;
+  for (const int64_t worker : alive) add(worker, counters.emplace_back(own.counters_of(worker)));
+  std::vector<int64_t> away;
+  for (const auto& [worker, state] : own.kept()) {
+    if (std::ranges::contains(alive, worker)) continue;
+    away.push_back(worker);
+    add(worker, state);
+  }
+  writer.metadata("own", json_text({{"alive", alive}, {"away", away}}));
+  return counters;
+}
+
+void read_kept_states(const SafetensorsFile& file, World& world) {
+  for (const int64_t worker : listed_workers(file, "away", world))
+    if (world.membership().rank_of(worker) == world.processes().rank())
+      world.loop().own_state.kept()[worker] = read_own_state(file, world, worker).value();
+}
+
+std::optional<int64_t> recover_own_state(const std::string& folder, World& world, int64_t worker,
+                                         const std::function<bool(const std::string&)>& fits) {
+  for (const std::string& path : list_parts(folder) | std::views::reverse) try {
+      const SafetensorsFile file = SafetensorsFile::open(path);
+      file.verify();
+      if (file.kind() != FileKind::kCheckpointPart || !fits(file.metadata(checkpoint_format::kFingerprint))) continue;
+      std::optional<WorkerState> state = read_own_state(file, world, worker);
+      if (!state) continue;
+      world.loop().own_state.kept()[worker] = std::move(*state);
+      return iteration_of(path);
+    } catch (const Error& error) {
+      if (error.code() != ErrorCode::kData) throw;
+      log_warning("skipped a damaged checkpoint: {}", error.what());
+    }
+  return std::nullopt;
+}
+
+}  // namespace agon
