@@ -28,11 +28,6 @@ bool is_ascii(std::string_view text) {
   return std::ranges::all_of(text, [](unsigned char c) { return c < 0x80; });
 }
 
-/// Returns the number of code points in `text`.
-int64_t utf8_length(std::string_view text) {
-  return std::ranges::count_if(text, [](unsigned char c) { return (c & 0xc0) != 0x80; });
-}
-
 /// Removes the zeros and the sign that do not change a decimal number. Works on text, to keep long IDs apart.
 std::string without_padding(std::string number) {
   const bool negative = number.starts_with('-');
@@ -70,6 +65,10 @@ std::string quoted_names(const std::vector<std::string>& names) {
 }
 
 }  // namespace
+
+int64_t utf8_length(std::string_view text) {
+  return std::ranges::count_if(text, [](unsigned char c) { return (c & 0xc0) != 0x80; });
+}
 
 std::string normalized_name(std::string_view name) { return is_ascii(name) ? std::string(name) : composed(name, 0); }
 

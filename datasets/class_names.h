@@ -12,6 +12,9 @@
 
 namespace agon {
 
+/// Returns the number of code points in `text`.
+int64_t utf8_length(std::string_view text);
+
 /// Returns `name` in Unicode's normalization form C, in which names are stored and compared: macOS decomposes the
 /// letters of file names. Returns invalid UTF-8 unchanged.
 std::string normalized_name(std::string_view name);

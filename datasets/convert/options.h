@@ -58,16 +58,16 @@ struct ListOptions {
   /// The source is a generator's output, not training data. Generated images are then read even if real ones lie beside
   /// them, and the checks for mistakes in training data are relaxed.
   bool reads_generated_samples = false;
+  AcceptedDoubts accepted = {};
 
   /// Returns true if `masks` names separate files or an array that hold the masks.
   bool has_mask_files() const { return !masks.empty() && masks != "none" && masks != "last-channel"; }
 };
 
-/// Says whether a test split is held out, and which results are accepted.
+/// Says whether a test split is held out.
 struct SplitOptions {
   std::optional<bool> hold_out;  ///< data.hold_out; empty for "auto"
   int64_t split_version = 2;     ///< 1: the rules by which runs of agon 0.1.0 have held out images
-  AcceptedDoubts accepted = {};
 
   /// Returns whether a run holds out a test split if its data have none. Sites do so only if `hold_out` is true.
   bool holds_out() const { return hold_out.value_or(true); }

@@ -47,6 +47,7 @@ struct RawSource {
   std::vector<SkippedFile> skipped;
   bool has_unused_arrays = false;  ///< the source has arrays that were not read, apart from "provenance"
   std::string class_pattern;       ///< see Index::class_pattern
+  bool has_class_folders = false;  ///< each labeled image lies in a folder that is named like its class
 
   /// Returns the training split and, if there is one, the test split.
   std::vector<RawSplit*> splits() { return test ? std::vector{&train, &*test} : std::vector{&train}; }

@@ -6,6 +6,7 @@
 #include <filesystem>
 #include <utility>
 
+#include "engine/text.h"
 #include "kernels/error.h"
 
 namespace agon {
@@ -15,6 +16,20 @@ namespace {
 std::ptrdiff_t max_handles(zip* archive) {
   constexpr int64_t kMaxEntriesInMemory = 1 << 20;
   return std::max<int64_t>(2, kMaxEntriesInMemory / (1 + zip_get_num_entries(archive, 0)));
+}
+
+/// Replaces the backslashes by which some Windows programs separate folders. In Shift JIS, Big5 and GBK, the same byte
+/// may be the second one of a character, so a name that is not UTF-8 keeps them in an archive that shows no such use.
+void replace_backslashes(std::vector<ArchiveMember>& members) {
+  const auto has_separator = [](const ArchiveMember& member) {
+    const auto separates = [](unsigned char before, char byte) { return before < 0x80 && byte == '\\'; };
+    return std::ranges::adjacent_find(member.name, separates) != member.name.end();
+  };
+  const auto has_slash = [](const ArchiveMember& member) { return member.name.contains('/'); };
+  const bool is_their_separator =
+      std::ranges::any_of(members, has_separator) && std::ranges::none_of(members, has_slash);
+  for (ArchiveMember& member : members)
+    if (is_their_separator || is_utf8(member.name)) std::ranges::replace(member.name, '\\', '/');
 }
 
 }  // namespace
@@ -63,13 +78,14 @@ std::vector<ArchiveMember> ZipArchive::members() {
                          .offset = status.index,
                          .size = status.size,
                          .encrypted = status.encryption_method != ZIP_EM_NONE};
-    std::ranges::replace(member.name, '\\', '/');  // some Windows programs
-    if (member.name.ends_with('/')) member.type = ArchiveMember::Type::kFolder;
     check_not_a_bomb(member.size, std::min<uint64_t>(status.comp_size, file_size), path_ + "/" + member.name);
     total_bytes += member.size;
     check_not_a_bomb(total_bytes, file_size, path_);  // The sum is checked too, because members may overlap.
     members.push_back(std::move(member));
   }
+  replace_backslashes(members);
+  for (ArchiveMember& member : members)
+    if (member.name.ends_with('/')) member.type = ArchiveMember::Type::kFolder;
   return members;
 }
 

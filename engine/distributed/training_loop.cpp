@@ -49,7 +49,7 @@ class WorldTape final : public Tape {
     const Tensor x = memory_of(value);
     world_.loop().check_agreement(fmt::format("item() or to_host() of [{}, {}] on the {}", x.batch, x.shape.text(),
                                               on_server ? "server" : "workers"));
-    if (!on_server) world_.loop().note_outgoing(value, "everybody");
+    if (!on_server && value.impl().origin) world_.loop().note_outgoing(value, "everybody");
     std::vector<float> values = Tape::read(value);
     world_.transport().check_failures();
     if (!on_server) return collectives::all_gather(world_, std::move(values), x.size_per_replica());

@@ -138,13 +138,37 @@ class Doubts(Case):
         for i in range(60):
             put(f"in/{'test' if i % 6 == 0 else 'train'}/p{i // 3}/{i}.png", self.noise())
         self.check_doubt("in --images '{split}/{group}/*'", "splits")
+        rows = (f"{path.relative_to('in')},{path.parts[1]},{path.parts[2]}\n" for path in Path("in").rglob("*.png"))
+        put("in/t.csv", ("file_name,split,patient_id\n" + "".join(rows)).encode())
+        self.check_doubt("in/t.csv", "splits")
+
+    def test_patients_that_the_file_names_of_both_splits_number(self):
+        for first_tested, warnings in (0, {"poor_split"}), (10, set()):
+            for i in range(40):
+                put(f"{first_tested}/train/patient{i // 4}_{i}.png", self.noise())
+                put(f"{first_tested}/test/patient{first_tested + i // 4}_{40 + i}.png", self.noise())
+            self.assertEqual(self.convert(first_tested)[0]["warnings"], warnings)
+
+    def test_only_a_test_image_has_16_bits(self):
+        deep = self.noise(high=65536)
+        put("in/test/a.png", deep)
+        put("in/train/b.png", self.noise())
+        np.testing.assert_array_equal(self.convert("in")[1]["images"][0, 0], np.round(deep / 257))
+
+    def test_a_file_of_arrays_for_each_split(self):
+        os.mkdir("in")
+        for split, count in ("train", 30), ("test", 12):
+            np.savez(f"in/{split}_cats.npz", **{f"{split}_set_x": self.noise(count, 8, 8), f"{split}_set_y": np.arange(count) % 2})
+        self.assertEqual([len(split["labels"]) for split in self.convert("in")], [30, 12])
 
     def test_plain_class_folders_never_stop(self):
         for split, names in ("train", ["none", "1", "01"]), ("test", ["none", "new"]):
             for name in names:
                 for i in range(6):
                     put(f"in/{split}/{name}/{name}{split}{i}x.png", self.noise())
-        self.assertEqual(self.convert("in")[0]["warnings"], {"poor_split"})
+        self.agon("data index in --out index.csv")
+        for source in "in", "in --images '{split}/{class}/*'", "index.csv":
+            self.assertEqual(self.convert(source)[0]["warnings"], {"poor_split"})
 
     def test_inspecting_and_packed_files_need_no_flag(self):
         np.save("x.npy", np.concatenate([self.noise(10, 8, 8, high=high) for high in (1000, 60_000)]))
@@ -178,6 +202,11 @@ class Names(Case):
             self.assertIn("--encoding", self.agon(f"data info {source}"))
             self.assertCountEqual(json.loads(self.convert(f"{source} --encoding gbk")[0]["class_names"]), ["猫", "狗"])
 
+    def test_names_in_utf8_beside_others(self):
+        self.put_classes("cp1252", "café")
+        self.put_classes("utf-8", "größe")
+        self.assertCountEqual(json.loads(self.convert("in --encoding cp1252")[0]["class_names"]), ["café", "größe"])
+
     def test_a_table_finds_files_in_its_encoding(self):
         names = ["кот", "пёс", "ёж"]
         for name in names:
@@ -194,7 +223,8 @@ class Names(Case):
         np.testing.assert_array_equal(self.convert("in/index.csv")[0]["images"], expected)
 
     def test_a_zip_archive_has_cp437_unless_the_user_says_otherwise(self):
-        for encoding, names, flag in ("cp437", ["café", "thé"], ""), ("gbk", ["猫", "狗"], "--encoding gbk"):
+        for encoding, names, flag in ("cp437", ["café", "thé"], ""), ("gbk", ["猫", "狗"], "--encoding gbk"), \
+                                     ("cp932", ["ソファ", "表"], "--encoding cp932"):  # These have the byte of a backslash.
             stored = {f"{'QZ'[i] * len(name.encode(encoding))}/im": name.encode(encoding) + b"/im" for i, name in enumerate(names)}
             stream = io.BytesIO()
             with zipfile.ZipFile(stream, "w") as archive:  # zipfile writes only ASCII and UTF-8, so the names are replaced.

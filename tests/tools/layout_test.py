@@ -147,7 +147,7 @@ class LayoutTest(unittest.TestCase):
         for n, (paths, message) in enumerate([
             ("cat/1.png cat/x/2.png dog/3.png", "no convention"),
             ("a/cat/1.png b/dog/1.png", "no convention"),
-            ("val/1.png test/1.png", "not named like one"),
+            ("val/1.png test/1.png", "is named like a split"),
             ("cats/1.png images/1.png", "images would be a class"),
             ("cats/1.png my_test/1.png", "my_test would be a class"),
             ("cat/1.png dog/1.png results/1.png", "results would be a class"),

@@ -202,7 +202,8 @@ std::string doubt_class_folders(const Index& index, const Rows& rows, const Read
     return fmt::format("folders such as {} would be classes, but most hold a single image", classes.begin()->first);
 
   if (const std::optional<std::string> name = first_misnamed_class(classes, !held_out.empty()))
-    return fmt::format("the folder {} would be a class, but is not named like one", *name);
+    return fmt::format(
+        "the folder {} would be a class, but is named like a split, a patient, a part or a folder of results", *name);
 
   const auto is_unlabeled_or_trained = [&](const auto& one) {
     return one.first.empty() || classes.contains(one.first);

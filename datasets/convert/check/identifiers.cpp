@@ -105,7 +105,7 @@ void check_for_identifiers(RawSplit& split, const ListOptions& options) {
   // By listing the classes, the user confirms that they name nobody.
   if (options.classes.empty() && !split.class_names.empty())
     check_categories(patients_by(split.labels), patients, kMaxImagesOfRareValue, "the label",
-                     "--labels none does so, and if they are classes, list them with --classes", split);
+                     "if they are classes, list them with --classes, and else pass --labels none", split);
   check_categories(patients_by(split.annotations.sites), patients, kMaxImagesOfRareValue, "the site column",
                    "if they are sites, merge the small ones", split);
   check_attributes_for_identifiers(groups, patients, split);

@@ -136,6 +136,22 @@ void use_one_ct_window(ImageSet& set, const Window& window) {
                    window_text(window))});
 }
 
+/// Maps the frames without a window, which are all test images, by `type_range`, because their values must not
+/// influence the window. Throws Error(kData) if their type has no range.
+void use_range_of_type(ImageSet& set, const Window& type_range) {
+  if (type_range == Window())
+    fail(ErrorCode::kData,
+         "only test images of {} have floats, or values of several types, and no window of their own; pass --window "
+         "LOW:HIGH or --window each",
+         set.listing.name);
+  set.window = type_range;
+  set.findings.push_back(
+      {Finding::kPixels,
+       fmt::format("Only test images have more than 8 bits. They were mapped to 0..255 by the range of "
+                   "their type, {}; --window LOW:HIGH sets another.",
+                   window_text(type_range))});
+}
+
 }  // namespace
 
 void choose_window(ImageSet& set, const RawSource& source) {
@@ -166,10 +182,7 @@ void choose_window(ImageSet& set, const RawSource& source) {
                                        "window; --window LOW:HIGH sets one for all.",
                                        evidence.with_own, high_depth_frames)});
   if (evidence.with_own == high_depth_frames) return;
-  if (evidence.sample.empty())
-    fail(ErrorCode::kData,
-         "only test images of {} have more than 8 bits and no window of their own; pass --window LOW:HIGH",
-         set.listing.name);
+  if (evidence.sample.empty()) return use_range_of_type(set, *evidence.type_range);
   set.window = percentile_window(std::move(evidence.sample), *evidence.type_range, set.options, set.listing.name,
                                  set.findings, set.info);
 }

@@ -47,11 +47,24 @@ RawSource read_array_source(const SourceFiles& source, const ReadOptions& option
   return require_import("reading the arrays in " + path.string()).read_array_files(path, options);
 }
 
+/// Returns true if `folder` has files of several arrays with names such as train.h5 and test.h5.
+bool has_a_file_for_each_split(const fs::path& folder) {
+  const auto has_file = [&](bool for_training) {
+    const auto is_split = [&](const ArrayName& name) {
+      return name.split != ArrayName::kNone && (name.split == ArrayName::kTrain) == for_training;
+    };
+    return std::ranges::any_of(array_files(folder, is_split),
+                               [](const fs::path& file) { return file.extension() != ".npy"; });
+  };
+  return has_file(true) && has_file(false);
+}
+
 bool is_array_source(const SourceFiles& source) {
   const fs::path& path = source.path();
   if (fs::is_directory(path)) {
     const std::vector<fs::path> files = array_files(path, names_images);
-    return !files.empty() && !(std::ranges::all_of(files, is_generated) && has_images(path));
+    if (files.empty()) return has_a_file_for_each_split(path) && !has_images(path);
+    return !(std::ranges::all_of(files, is_generated) && has_images(path));
   }
   if (has_array_suffix(path)) return true;
   return fs::is_regular_file(path) &&

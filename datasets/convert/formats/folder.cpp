@@ -51,15 +51,24 @@ bool holds_images(const SourceFiles& source) {
   return false;
 }
 
+bool has_class_folders(const ImageFiles& files) {
+  const auto is_in_class_folder = [&](const ImageFiles::Entry& entry) {
+    return entry.label < 0 || ("/" + entry.name).contains("/" + files.class_names[entry.label] + "/");
+  };
+  return std::ranges::all_of(files.train, is_in_class_folder) && std::ranges::all_of(files.test, is_in_class_folder);
+}
+
 /// Passes `files` to the reader for paired images, or for plain images.
 RawSource read_listed_files(ImageFiles files, const ReadOptions& options) {
   const ImageFiles::Entry& first = files.train.front();
   const std::string class_pattern = files.class_pattern;
+  const bool folders_are_classes = !class_pattern.empty() || has_class_folders(files);
   const bool has_partners = !first.mask.empty() || !first.condition.empty() || !first.contrasts.empty();
   RawSource source = has_partners
                          ? require_import("reading masks and pairs").read_paired_files(std::move(files), options)
                          : read_image_files(std::move(files), options, options);
   source.class_pattern = class_pattern;
+  source.has_class_folders = folders_are_classes;
   return source;
 }
 

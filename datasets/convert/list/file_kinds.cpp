@@ -81,6 +81,8 @@ std::string file_description(const FileTree& tree, const std::string& path) {
   if (path.ends_with(".cls")) return kWebDatasetLabels;
   if (is_archive_name(path)) return kArchives;
   if (suffix_of(path) == ".parquet") return "Parquet, which is read only if it holds the images";
+  if (is_among(suffix_of(path), {".npz", ".h5", ".hdf5"}))
+    return "arrays, which are read if you pass their file or folder";
   if (const std::string format = annotation_format(text); !format.empty()) return format;
   if (text.empty()) return "in a format that agon does not read";
   std::string line = trimmed(text.substr(0, text.find('\n')));

@@ -224,7 +224,9 @@ class GroupSplitChecker {
     if (row.group.empty() || row.split.empty()) return;
     const FirstRow& first = first_rows_.try_emplace(group_key(row), FirstRow{i, row.split}).first->second;
     if (split_initials(first.split) != split_initials(row.split))
-      fail(ErrorCode::kData, "the group \"{}\" is in the split {} in row {}, but in {} in {}; move it to one split",
+      fail(ErrorCode::kData,
+           "the group \"{}\" is in the split {} in row {}, but in {} in {}; move it to one split, or pass --accept "
+           "splits",
            row.group, first.split, table_.numbers[first.index], row.split, table_.place(i));
   }
 
@@ -340,9 +342,9 @@ Index parse_index(Table table, FileTree tree, const ListOptions& options) {
     if (has_unknown_split)
       fail(ErrorCode::kData, "expected the split train, val or test in {}, found \"{:.100}\"", table.place(i),
            cells[*columns.split]);
-    // A patient in two splits is an error, unless mark_doubtful_rows() has marked the row; that gives only a warning.
-    const bool may_span_splits = reserved.doubt && cells[*reserved.doubt] == kSharedGroup;
-    if (!may_span_splits) groups.check(i, row);
+    // mark_doubtful_rows() marks a patient in two splits, whom stop_for_doubts() then reports as for the folder.
+    const bool is_marked = reserved.doubt && cells[*reserved.doubt] == kSharedGroup;
+    if (!is_marked && !options.accepted.splits) groups.check(i, row);
     if (is_complete) index.rows.push_back(std::move(row));
   }
   if (may_list_classes && !lists_its_classes(index)) index.class_names.clear();  // Somebody has changed the labels.

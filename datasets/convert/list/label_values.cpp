@@ -4,6 +4,7 @@
 #include <map>
 #include <ranges>
 #include <set>
+#include <utility>
 
 #include "datasets/class_names.h"
 #include "datasets/convert/list/path_pattern.h"
@@ -45,18 +46,23 @@ void decode_names(const std::vector<std::string*>& names, Index& index, const Li
   const auto foreign = std::ranges::find_if(names, [](const std::string* name) { return !is_utf8(*name); });
   if (foreign == names.end()) return;
   const std::string& encoding = index.tree.path_encoding(options.encoding);
-  if (encoding.empty()) {
+  if (options.encoding.empty())
     index.findings.push_back({Finding::kLabels,
-                              "Some names of classes or sites are not UTF-8, and are percent-encoded; --encoding, such "
-                              "as cp1252, cp1251, gbk or cp932, decodes them",
-                              "such as " + decoded_name(**foreign, "")});
-    for (std::string* name : names) *name = decoded_name(*name, "");
-    return;
-  }
+                              fmt::format("Some names of classes or sites are not UTF-8, and are {}; --encoding, such "
+                                          "as cp1252, cp1251, gbk or cp932, decodes them",
+                                          encoding.empty() ? "percent-encoded" : "read as " + encoding),
+                              "such as " + decoded_name(**foreign, encoding)});
   for (std::string* name : names) {
+    if (encoding.empty()) {
+      *name = decoded_name(*name, encoding);
+      continue;
+    }
     const ConvertedText converted = convert_text(*name, encoding, "UTF-8");
+    // Only in an encoding with several bytes for a character is that chance large enough.
+    const bool has_wide_characters = converted.is_complete && std::cmp_less(utf8_length(converted.text), name->size());
+    if (is_utf8(*name) && !has_wide_characters) continue;
     if (!converted.is_complete)
-      fail(ErrorCode::kData, "the name {} in {} is neither UTF-8 nor {}; pass its encoding as --encoding",
+      fail(ErrorCode::kData, "the name {} in {} is not in the encoding {}; pass another as --encoding",
            decoded_name(*name, ""), index.tree.name, encoding);
     *name = normalized_name(converted.text);
   }

@@ -1,11 +1,32 @@
 #include "datasets/convert/list/numbered_names.h"
 
 #include <algorithm>
+#include <set>
 #include <unordered_map>
 
 #include "engine/text.h"
 
 namespace agon {
+
+namespace {
+
+/// Adds a warning if the file names of both given splits have a patient with the same number.
+void warn_about_shared_patients(Index& index) {
+  std::set<std::string> trained;
+  std::set<std::string> tested;
+  for (const IndexRow& row : index.rows)
+    if (std::string patient = numbered_word(stem_of(row.file), kPatientWords); !patient.empty())
+      (is_held_out(row.split) ? tested : trained).insert(std::move(patient));
+  const auto shared = std::ranges::count_if(tested, [&](const std::string& one) { return trained.contains(one); });
+  if (shared > 0)
+    index.findings.push_back(
+        {Finding::kPoorSplit,
+         fmt::format("{} of the {} patients that the test files number are also numbered in the training split; unless "
+                     "each split counts its own, scores and audits are too optimistic",
+                     shared, tested.size())});
+}
+
+}  // namespace
 
 std::string numbered_word(std::string_view name, const Words& counted) {
   const Words words = words_of(name);
@@ -24,7 +45,8 @@ bool names_number_sets(const std::vector<IndexRow>& rows, const Words& counted) 
 
 void group_numbered_patients(Index& index) {
   const bool knows_patients = index.has(&IndexRow::group) || index.layouts.contains(Layout::kDicom);
-  if (knows_patients || index.has_test_split() || !names_number_sets(index.rows, kPatientWords)) return;
+  if (knows_patients || !names_number_sets(index.rows, kPatientWords)) return;
+  if (index.has_test_split()) return warn_about_shared_patients(index);
   for (IndexRow& row : index.rows)
     if (std::string patient = numbered_word(stem_of(row.file), kPatientWords); !patient.empty())
       row.guessed_group = std::move(patient);

@@ -217,7 +217,7 @@ void TableColumns::note_choices(size_t original_columns, const ListOptions& opti
                      format_list(unused)));
 
   const std::optional<size_t> key = group ? group : guessed_group;
-  if (key && options.group_column.empty() && table_.columns[*key] != "group")
+  if (key && !split && options.group_column.empty() && table_.columns[*key] != "group")
     note(fmt::format("The images of a {} stay on one side of the held-out split", table_.columns[*key]));
 }
 

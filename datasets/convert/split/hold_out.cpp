@@ -116,7 +116,7 @@ RawSource with_given_splits(RawSource source, const StoreSplits& store) {
   // Without a store, the search would decode all images just for this warning.
   if (source.test && store)
     report_findings(source.train,
-                    find_near_duplicates(source.train, *source.test, DuplicateSearch::kShifted).warnings());
+                    find_near_duplicates(source.train, *source.test, DuplicateSearch::kCentered).warnings());
   return source;
 }
 

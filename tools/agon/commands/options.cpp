@@ -90,6 +90,8 @@ void add_read_options(CLI::App& command, std::vector<std::string>& assignments, 
                                                           {"--conditions", "PATTERN"},
                                                           {"--root", "PATH"},
                                                           {"--depth", "N"},
+                                                          {"--accept", "KIND,..."},
+                                                          {"--split-version", "N"},
                                                           {"--paired", "left|right|no"},
                                                           {"--attributes", "COLUMN,..."}};
   for (const Settings::Option& option : read_keys()) {

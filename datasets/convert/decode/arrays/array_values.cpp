@@ -225,9 +225,11 @@ void survey_values(std::vector<ArraySplit>& splits, const SampleAxes& axes, cons
   const bool has_test_split = splits.size() > 1;
   if (has_test_split) {
     const auto test_values = rounded_range(overall_range(ranges_of_some_samples(*splits[1].reader)));
-    for (const std::string& difference :
-         pixel_differences({.values = train_values}, "the training split", {.values = test_values}, "its test split"))
-      findings.push_back({Finding::kDoubtfulPixels, difference});
+    const std::vector<std::string> differences =
+        pixel_differences({.values = train_values}, "the training split", {.values = test_values}, "its test split");
+    for (const std::string& difference : differences)
+      findings.push_back({Finding::kDoubtfulPixels, difference + ", and rescale one of the arrays if they do not"});
+    if (!differences.empty()) return;  // No window suits both.
   }
   // Booleans always fill their window, and so do points, unless the user has chosen it.
   const bool window_may_misfit = type.kind != ElementType::kBool && (axes.is_image() || options.fixed_window());

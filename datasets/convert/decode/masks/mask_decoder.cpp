@@ -110,7 +110,7 @@ Finding mask_values_finding(const std::vector<int32_t>& found, const std::map<in
   // A site may have no image that shows the foreground.
   return {found.size() == 1 && options.data_dependent ? Finding::kDoubtfulMasks : Finding::kMasks,
           found.back() == 0
-              ? "All masks are empty."
+              ? "All masks are empty; check --masks, --mask-classes and --mask-threshold"
               : fmt::format("The masks have the values {}{}; 0 is the background.", mask_values_text(found),
                             numbers == found ? "" : ", read as " + mask_values_text(numbers))};
 }
