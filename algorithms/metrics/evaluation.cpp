@@ -277,7 +277,14 @@ FeatureExtractor open_extractor(std::shared_ptr<Device> device, const Evaluation
     fail(ErrorCode::kUsage, "expected a model or a file as the feature extractor, got \"{}\"; pass --extractor",
          choice);
   if (choice == "random") return random_extractor(std::move(device), shape);
-  if (std::error_code error; !is_model_name(choice) && !std::filesystem::exists(choice, error) && !error)
+  std::error_code error;
+  const bool is_missing = !is_model_name(choice) && !std::filesystem::exists(choice, error) && !error;
+  if (is_missing && choice == "inception")
+    fail(ErrorCode::kData,
+         "agon does not ship the weights of Inception-v3. Download pt_inception-2015-12-05-6726825d.pth from "
+         "https://github.com/mseitzer/pytorch-fid/releases/tag/fid_weights, follow what `agon data convert inception "
+         "pt_inception-2015-12-05-6726825d.pth inception.safetensors` says, and use inception.safetensors instead");
+  if (is_missing)
     fail(
         ErrorCode::kData,
         "cannot read {}: No such file or directory; expected the file of a feature extractor, a model's folder, or its "

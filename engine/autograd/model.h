@@ -62,7 +62,9 @@ class Model {
   /// Replaces OptimizerOptions::learning_rate, which the optimizer's schedule multiplies.
   void set_learning_rate(double rate) const;
 
-  /// Returns the trained parameters as one vector [1, P], like torch.nn.utils.parameters_to_vector. A loss may use it.
+  /// Returns the trained parameters as one vector [1, P], which a loss may use. They follow each other as in
+  /// torch.nn.utils.parameters_to_vector, but a convolution's weight has the axes [Kh, Kw, Cin, Cout], and a linear
+  /// layer's has [inputs, outputs]. save() writes PyTorch's layout.
   Value weights() const;
   /// Replaces the trained parameters with a vector [1, P] in the order of weights().
   void set_weights(const Value& weights) const;

@@ -408,6 +408,9 @@ TEST_F(Cli, ScoresNameTheirFeatures) {
   ASSERT_EQ(trained.code, 0) << trained.err;
   EXPECT_NE(trained.err.find(" (untrained CNN)\n"), std::string::npos) << trained.err;
   EXPECT_EQ(json::parse(contents(folder_ / "run/summary.json"))["scores"]["features"], "untrained CNN");
+  const Outcome without_weights = run("agon eval run --data strokes --extractor inception");
+  EXPECT_EQ(without_weights.code, 3);
+  EXPECT_TRUE(without_weights.err.contains("pytorch-fid/releases")) << without_weights.err;
   const Outcome evaluated = run("agon eval run --data strokes --extractor random --samples 50");
   EXPECT_NE(evaluated.out.find("features: untrained CNN, hash"), std::string::npos) << evaluated.out << evaluated.err;
 

@@ -149,6 +149,10 @@ class Doubts(Case):
                 put(f"{first_tested}/test/patient{first_tested + i // 4}_{40 + i}.png", self.noise())
             self.assertEqual(self.convert(first_tested)[0]["warnings"], warnings)
 
+    def test_an_empty_table(self):
+        put("in/t.csv", b"")
+        self.assertIn("t.csv is empty", self.agon("data info in/t.csv", 3))
+
     def test_only_a_test_image_has_16_bits(self):
         deep = self.noise(high=65536)
         put("in/test/a.png", deep)

@@ -258,6 +258,7 @@ std::optional<size_t> Table::find(const std::vector<std::string>& names) const {
 
 size_t Table::require(const std::string& wanted) const {
   if (const auto column = find({wanted})) return *column;
+  if (columns.empty()) fail(ErrorCode::kData, "expected a table with the column \"{}\", but {} is empty", wanted, name);
   fail(ErrorCode::kData, "there is no column \"{}\" in {}; did you mean \"{:.100}\"? It has {}", wanted, name,
        nearest(wanted, columns), column_list());
 }

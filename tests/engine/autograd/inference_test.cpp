@@ -165,6 +165,26 @@ TEST(Inference, WeightsThatDoNotFitAreNamedWithBothShapes) {
                    "\"head.weight\" to be F32 [1, 40], found F32 [1, 32]"}});
 }
 
+TEST(Inference, WeightsAreThoseOfTheFileWithTheOutputAxisLast) {
+  const ScratchFolder folder;
+  World world(test_device(), 1, 1);
+  const Model model = world.server_model(
+      sequential("critic", {5, 4, 2}, {"conv2d 3 kernel_size=2 name=a; flatten; linear 5 name=b; linear 2 name=c"}));
+  model.save(folder / "critic.safetensors");
+  const SafetensorsFile file = SafetensorsFile::open(folder / "critic.safetensors");
+  std::vector<float> expected;
+  for (const auto& [name, outputs, channels] :
+       {std::tuple<std::string, int, int>{"a", 3, 2}, {"b", 5, 36}, {"c", 2, 5}}) {
+    const std::vector<float> weight = file.find(name + ".weight")->values<float>();
+    const int64_t pixels = std::ssize(weight) / outputs / channels;
+    for (int64_t p = 0; p < pixels; ++p)
+      for (int c = 0; c < channels; ++c)
+        for (int o = 0; o < outputs; ++o) expected.push_back(weight[(o * channels + c) * pixels + p]);
+    expected.append_range(file.find(name + ".bias")->values<float>());
+  }
+  EXPECT_EQ(host(model.weights()), expected);
+}
+
 TEST(Inference, AModelFileIsUntrusted) {
   const ScratchFolder folder;
   const auto network = sequential("gain", kImage, {"scale 2 learned=true"});
