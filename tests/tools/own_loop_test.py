@@ -342,7 +342,7 @@ class Pix2pixTest(TrainedExample, unittest.TestCase):
             fake = torch.cat([images, real[:, 3:]], 1).chunk(2)
             step(d, sum(bce(D(x), 1) + bce(D(y.detach()), 0) for D, x, y in zip(Ds, real.chunk(2), fake)) / 2)
             step(g, sum(bce(D(y), 1) for D, y in zip(Ds, fake)) / 2 + 10 * F.l1_loss(images, real[:, :3]))
-        return {"generator": [G], "discriminator": Ds[:1]}
+        return {"generator": [G], "discriminator": Ds[:1], "discriminator-worker-0": Ds[:1], "discriminator-worker-1": Ds[1:]}
 
 
 class FedproxTest(TrainedExample, unittest.TestCase):

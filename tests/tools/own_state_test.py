@@ -169,6 +169,7 @@ class RealSites(SitesTest):
             if not loses_its_files:  # The site is also absent from the checkpoint that the server resumes.
                 server.kill()
                 server = self.serve("--resume")
+                server.wait_for("site site-0 connected")
             sites[n] = self.join(n)
             sites[n].wait_for("start afresh" if loses_its_files else "continues with its own models and buffers")
             self.train_on()
