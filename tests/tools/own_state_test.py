@@ -13,7 +13,7 @@ import numpy as np
 
 sys.dont_write_bytecode = True
 from site_policy_test import PACED, SitesTest, logged_iteration, reserve_port, wait_until  # noqa: E402
-from packed_file import read_packed  # noqa: E402, I001
+from packed_file import read_packed  # noqa: E402
 
 PROGRAM = "own_state_program"
 FAILS = "--set 'world.crash=[\"5:1\"]' 'world.join=[\"12:1\"]'"

@@ -71,7 +71,7 @@ def measure(algorithm, name, seed, settings, options):
         folder, task = pathlib.Path(folder), TASKS[name]
         test, sites, _, data = suite.load(task.data, seed, options, folder)
         if draws_masks := task.utility and "masks" in test:
-            data |= {"data.sites": with_masks_as_channel(sites, folder / "joint"), "data.masks": "none"}
+            data |= {"data.sites": with_masks_as_channel(sites, pathlib.Path(folder, "joint")), "data.masks": "none"}
         if algorithm == "md-gan":  # Its workers share the generator's batch.
             settings = {**settings, "algorithm.batch_size": settings["algorithm.batch_size"] * suite.WORKERS // len(sites)}
         settings = {**data, **settings, "algorithm.name": algorithm, "run.tflop": task.tflop, "run.seed": seed,
