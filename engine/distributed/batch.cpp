@@ -25,7 +25,7 @@ Batch Batch::replicas(int64_t first, int64_t count) const {
 
 BatchBuffer::BatchBuffer(std::shared_ptr<Device> device, int64_t replicas, int64_t batch, Shape shape, bool labeled)
     : x_(device, replicas, batch, shape) {
-  if (labeled) y_ = LabelBuffer(device, replicas, batch);
+  if (labeled) y_ = LabelBuffer(std::move(device), replicas, batch);
 }
 
 }  // namespace agon

@@ -333,7 +333,7 @@ TEST(Sites, CheckSizesBeforeIndexingData) {
   };
   const auto site = [&](int64_t side, Counts counts) {
     const DatasetMetadata metadata{
-        {.sample = {side, side, 1}, .classes = 2, .class_names = {"cat", "dog"}}, "a", counts};
+        {.sample = {side, side, 1}, .classes = 2, .class_names = {"cat", "dog"}}, "a", std::move(counts)};
     sites_data_source({Site{metadata, {data}}}, nullptr);
   };
   const BatchBuffer small(device, 1, 2, {2, 2, 1}, /*labeled=*/true);

@@ -32,7 +32,7 @@ struct FileTree {
   /// Returns up to `limit` bytes of a file. Throws like `read`.
   std::string first_bytes(const std::string& path, size_t limit) const;
   /// Returns the encoding of the paths that are not UTF-8, given the value of --encoding; empty if it is unknown.
-  const std::string& path_encoding(const std::string& stated) const { return stated.empty() ? encoding : stated; }
+  std::string path_encoding(const std::string& stated) const { return stated.empty() ? encoding : stated; }
 };
 
 /// Returns true if `path` is a file that starts like, or is named like, a zip or tar archive.

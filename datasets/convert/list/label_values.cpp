@@ -45,7 +45,7 @@ void clear_missing_marks(Index& index) {
 void decode_names(const std::vector<std::string*>& names, Index& index, const ListOptions& options) {
   const auto foreign = std::ranges::find_if(names, [](const std::string* name) { return !is_utf8(*name); });
   if (foreign == names.end()) return;
-  const std::string& encoding = index.tree.path_encoding(options.encoding);
+  const std::string encoding = index.tree.path_encoding(options.encoding);
   if (options.encoding.empty())
     index.findings.push_back({Finding::kLabels,
                               fmt::format("Some names of classes or sites are not UTF-8, and are {}; --encoding, such "

@@ -873,7 +873,7 @@ TEST(Training, WarnsOnceIfTheDiscriminatorLossExplodesButStaysFinite) {
 TEST(Training, RejectsTestSamplesOfAnotherSize) {
   const Settings s = settings_of(kStrokes, {});
   DataSource data = data_of(s);
-  data.test = Dataset::placeholder("others", {32, 32, 1}, /*points=*/false);
+  data.test = Dataset::placeholder("others", {32, 32, 1}, /*floats=*/false);
   expect_refused({{"size", [&] { Trainer(s, data); }, "expected test samples of 1 x 28 x 28"}});
 }
 
