@@ -183,30 +183,24 @@ PartStatus try_write_part(const std::string& path, World& world, const std::stri
   return status;
 }
 
-/// Returns the workers of `rank` that are not alive.
-std::vector<int64_t> absent_workers(const Membership& membership, int rank) {
-  std::vector<int64_t> absent;
-  for (int64_t worker = 0; worker < membership.workers(); ++worker)
-    if (membership.rank_of(worker) == rank && !membership.is_alive(worker)) absent.push_back(worker);
-  return absent;
-}
-
 /// Lists the file, the checksum and the workers of each rank, for the main file `path`. Rank 0 has the file "".
 nlohmann::json index_of_parts(const std::string& path, const World& world, const std::vector<PartStatus>& statuses) {
+  const Membership& membership = world.membership();
   std::map<int, std::vector<int64_t>> workers_by_rank;
-  for (const int64_t worker : world.membership().owners())
-    workers_by_rank[world.membership().rank_of(worker)].push_back(worker);
+  for (const int64_t worker : membership.owners()) workers_by_rank[membership.rank_of(worker)].push_back(worker);
+  std::map<int, std::vector<int64_t>> away_by_rank;
+  for (int64_t worker = 0; worker < membership.workers(); ++worker)
+    if (!membership.is_alive(worker)) away_by_rank[membership.rank_of(worker)].push_back(worker);
   const int processes = world.processes().size();
   for (int rank = 1; rank < processes; ++rank)  // A part may hold only the own state of workers that are away.
-    if (statuses[rank].checksum != 0 && !absent_workers(world.membership(), rank).empty())
-      workers_by_rank.try_emplace(rank);
+    if (statuses[rank].checksum != 0 && away_by_rank.contains(rank)) workers_by_rank.try_emplace(rank);
   if (!world.loop().own_state.kept().empty()) workers_by_rank.try_emplace(0);
   nlohmann::json parts = nlohmann::json::array();
   for (const auto& [rank, workers] : workers_by_rank) {
     nlohmann::json part{{"file", rank == 0 ? "" : fs::path(part_path(path, rank, processes)).filename().string()},
                         {"checksum", checksum_text(statuses[rank].checksum)},
                         {"workers", workers}};
-    if (!world.loop().own_state.empty()) part["away"] = absent_workers(world.membership(), rank);
+    if (!world.loop().own_state.empty()) part["away"] = away_by_rank[rank];
     parts.push_back(std::move(part));
   }
   return parts;

@@ -18,19 +18,27 @@ std::string own_tensor_name(int64_t worker, const std::string& name) {
   return fmt::format("worker {}/{}", worker, name);
 }
 
-/// Returns the workers that the metadata of `file` list under `key`, "alive" or "away".
-std::vector<int64_t> listed_workers(const SafetensorsFile& file, const char* key, const World& world) {
+/// Holds the workers whose own state a file has.
+struct ListedWorkers {
+  std::vector<int64_t> alive;  // in the order of their rows
+  std::vector<int64_t> away;
+};
+
+ListedWorkers listed_workers(const SafetensorsFile& file, const World& world) {
   if (file.metadata("own").empty()) return {};
-  return UntrustedJson::parse(file.metadata("own"), file.path()).at(key).worker_ids(world.membership().workers());
+  const UntrustedJson own = UntrustedJson::parse(file.metadata("own"), file.path());
+  const int64_t workers = world.membership().workers();
+  return {own.at("alive").worker_ids(workers), own.at("away").worker_ids(workers)};
 }
 
 /// Returns the own state of `worker` in `file`, or nullopt if the file does not list it. Leaves out an array that the
 /// file lacks, such as a moment of another optimizer. Throws Error(kData) if an array has another size.
-std::optional<WorkerState> read_own_state(const SafetensorsFile& file, World& world, int64_t worker) {
-  const std::vector<int64_t> alive = listed_workers(file, "alive", world);
+std::optional<WorkerState> read_own_state(const SafetensorsFile& file, const ListedWorkers& listed, World& world,
+                                          int64_t worker) {
+  const std::vector<int64_t>& alive = listed.alive;
   const int64_t row = std::ranges::find(alive, worker) - alive.begin();
   const bool has_row = row < std::ssize(alive);
-  if (!has_row && !std::ranges::contains(listed_workers(file, "away", world), worker)) return std::nullopt;
+  if (!has_row && !std::ranges::contains(listed.away, worker)) return std::nullopt;
   WorkerState state;
   for (const auto& [name, count] : world.loop().own_state.sizes()) {
     if (const std::string own_name = own_tensor_name(worker, name); file.contains(own_name)) {
@@ -69,9 +77,10 @@ std::deque<WorkerState> add_own_state(SafetensorsWriter& writer, World& world) {
 }
 
 void read_kept_states(const SafetensorsFile& file, World& world) {
-  for (const int64_t worker : listed_workers(file, "away", world))
+  const ListedWorkers listed = listed_workers(file, world);
+  for (const int64_t worker : listed.away)
     if (world.membership().rank_of(worker) == world.processes().rank())
-      world.loop().own_state.kept()[worker] = read_own_state(file, world, worker).value();
+      world.loop().own_state.kept()[worker] = read_own_state(file, listed, world, worker).value();
 }
 
 std::optional<int64_t> recover_own_state(const std::string& folder, World& world, int64_t worker,
@@ -80,7 +89,7 @@ std::optional<int64_t> recover_own_state(const std::string& folder, World& world
       const SafetensorsFile file = SafetensorsFile::open(path);
       file.verify();
       if (file.kind() != FileKind::kCheckpointPart || !fits(file.metadata(checkpoint_format::kFingerprint))) continue;
-      std::optional<WorkerState> state = read_own_state(file, world, worker);
+      std::optional<WorkerState> state = read_own_state(file, listed_workers(file, world), world, worker);
       if (!state) continue;
       world.loop().own_state.kept()[worker] = std::move(*state);
       return iteration_of(path);
