@@ -33,15 +33,16 @@ bool is_pattern_key(std::string_view key);
 /// Declares and parses the read_keys(). Throws Error(kUsage) for an invalid value.
 ReadOptions read_options(const Keys& keys);
 
-/// Works like load_data(path_or_name, seed), but reads the data as `options` say.
-DataSource load_data(const std::string& path_or_name, uint64_t seed, const ReadOptions& options);
+/// Works like load_data(path_or_name, seed), but reads the data as `options` say. Calls that get the same `files`
+/// list a folder only once.
+DataSource load_data(const SourceFiles& files, uint64_t seed, const ReadOptions& options);
 
 /// Loads data like load_data(), and applies hold_out() to images that have no test split.
-DataSource load_with_test(const std::string& path_or_name, uint64_t seed, const ReadOptions& options = {});
+DataSource load_with_test(const SourceFiles& files, uint64_t seed, const ReadOptions& options = {});
 
 /// Returns the training split that a run with `options` would load, without keeping its images in memory. Returns
 /// nullopt for a packed file of float samples, or one whose samples or classes `options` would change.
-std::optional<RawSplit> training_split(const std::string& path, const ReadOptions& options = {});
+std::optional<RawSplit> training_split(const SourceFiles& files, const ReadOptions& options = {});
 
 /// Loads the site at `path`: a dataset for one worker, or a folder with one packed file per worker, as `agon data
 /// split` writes it. `name` defaults to the name of the file or folder. Throws Error(kData) like load_data().

@@ -33,17 +33,18 @@ void check_exists(const std::string& path) {
 }
 
 /// Loads a built-in dataset, a packed file or a dataset in any other format. With --site-column, divides it into sites.
-DataSource read_source(const std::string& path_or_name, uint64_t seed, const ReadOptions& options, bool with_test) {
+DataSource read_source(const SourceFiles& files, uint64_t seed, const ReadOptions& options, bool with_test) {
+  const std::string path_or_name = files.path().string();
   const std::vector<std::string> names = synthetic_names();
   if (std::find(names.begin(), names.end(), path_or_name) != names.end())
     return with_options(synthesize(path_or_name, {.seed = seed}), path_or_name, options);
   check_exists(path_or_name);
-  const fs::path path(path_or_name);
+  const fs::path& path = files.path();
   DataSource source;
   if (is_packed_file(path, options)) {
     source = with_options(load_packed(path, options, with_test), path, options);
   } else {
-    RawSource raw = read_raw(path, options);
+    RawSource raw = read_raw(files, options);
     source = with_test ? in_memory_with_test(raw, options) : in_memory(raw);
   }
   if (options.site_column.empty() || source.train.annotations().sites.empty()) return source;
@@ -53,21 +54,22 @@ DataSource read_source(const std::string& path_or_name, uint64_t seed, const Rea
   return sites_data_source(std::move(sites), &source);
 }
 
-DataSource load(const std::string& path_or_name, uint64_t seed, const ReadOptions& options, bool with_test) {
+DataSource load(const SourceFiles& files, uint64_t seed, const ReadOptions& options, bool with_test) {
   ReadingReport report(options);
-  finish_replacing(path_or_name);
-  DataSource source = read_source(path_or_name, seed, options, with_test);
+  finish_replacing(files.path());
+  DataSource source = read_source(files, seed, options, with_test);
   ReadingReport::add(source.train.name(), warnings_among(source.train.findings()));
   return source;
 }
 
 }  // namespace
 
-std::optional<RawSplit> training_split(const std::string& path, const ReadOptions& options) {
+std::optional<RawSplit> training_split(const SourceFiles& files, const ReadOptions& options) {
+  const std::string path = files.path().string();
   ReadingReport report(options);
   finish_replacing(path);
   check_exists(path);
-  if (!is_packed_file(path, options)) return hold_out(read_raw(path, options), options).train;
+  if (!is_packed_file(path, options)) return hold_out(read_raw(files, options), options).train;
   const Dataset packed = read_packed(path);
   const bool changes_labels = !options.classes.empty() || options.labels == "none";
   if (packed.is_float() || changes_samples(packed, options) || changes_labels) return std::nullopt;
@@ -79,12 +81,12 @@ std::optional<RawSplit> training_split(const std::string& path, const ReadOption
 
 DataSource load_data(const std::string& path_or_name, uint64_t seed) { return load_data(path_or_name, seed, {}); }
 
-DataSource load_data(const std::string& path_or_name, uint64_t seed, const ReadOptions& options) {
-  return load(path_or_name, seed, options, /*with_test=*/false);
+DataSource load_data(const SourceFiles& files, uint64_t seed, const ReadOptions& options) {
+  return load(files, seed, options, /*with_test=*/false);
 }
 
-DataSource load_with_test(const std::string& path_or_name, uint64_t seed, const ReadOptions& options) {
-  return load(path_or_name, seed, options, /*with_test=*/true);
+DataSource load_with_test(const SourceFiles& files, uint64_t seed, const ReadOptions& options) {
+  return load(files, seed, options, /*with_test=*/true);
 }
 
 }  // namespace agon

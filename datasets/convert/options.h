@@ -79,11 +79,12 @@ struct DecodeOptions : ListOptions, SplitOptions {
   WindowOption window;  ///< maps values to pixels
   int slice_axis = 2;   ///< NIfTI: the axis along which a volume is cut into images
   int64_t depth = 0;    ///< reads each file as one volume, with this many slices as channels; 0: each frame is an image
-  int64_t default_height = 0;         ///< pixels, for images of mixed sizes without `size`; 0: chosen by the reader
-  int64_t default_width = 0;          ///< pixels
-  bool exact_range = false;           ///< do not round a range of float samples that is computed from the data
-  bool keep_burned_in_text = false;   ///< read DICOM images that declare identifying text in their pixels
-  bool keeps_rgb = false;             ///< RGB files that look gray still get three channels
+  int64_t default_height = 0;        ///< pixels, for images of mixed sizes without `size`; 0: chosen by the reader
+  int64_t default_width = 0;         ///< pixels
+  bool exact_range = false;          ///< do not round a range of float samples that is computed from the data
+  bool keep_burned_in_text = false;  ///< read DICOM images that declare identifying text in their pixels
+  bool skips_values = false;         ///< only sizes and labels are needed, so windows and transparency are not examined
+  bool keeps_rgb = false;            ///< RGB files that look gray still get three channels
   std::vector<int32_t> mask_classes;  ///< values or mask_color()s that become 0, 1, ...; empty: values are kept
   std::vector<int32_t> mask_ignore;   ///< values or mask_color()s of pixels that are not annotated
   MaskAlignment mask_alignment = MaskAlignment::kUnknown;

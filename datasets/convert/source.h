@@ -20,6 +20,7 @@ class SourceFiles {
  public:
   SourceFiles(std::filesystem::path path) : path_(std::move(path)) {}
   SourceFiles(const std::string& path) : path_(path) {}
+  SourceFiles(const char* path) : path_(path) {}
 
   const std::filesystem::path& path() const { return path_; }
   /// Returns the files, which the first call lists. Throws like open_file_tree().
@@ -40,14 +41,19 @@ struct SkippedFile {
   Lack lack = Lack::kNothing;  ///< what the file lacks, if that is why it is left out
 };
 
+/// Says how folders correspond to classes.
+struct ClassFolders {
+  std::string pattern;        ///< the path pattern by which folders became classes; else empty
+  bool match_labels = false;  ///< each labeled image lies in a folder that is named like its class
+};
+
 /// Holds the splits that a reader found.
 struct RawSource {
   RawSplit train;
   std::optional<RawSplit> test;
   std::vector<SkippedFile> skipped;
   bool has_unused_arrays = false;  ///< the source has arrays that were not read, apart from "provenance"
-  std::string class_pattern;       ///< see Index::class_pattern
-  bool has_class_folders = false;  ///< each labeled image lies in a folder that is named like its class
+  ClassFolders class_folders = {};
 
   /// Returns the training split and, if there is one, the test split.
   std::vector<RawSplit*> splits() { return test ? std::vector{&train, &*test} : std::vector{&train}; }

@@ -173,6 +173,36 @@ Settings read_settings(const std::vector<std::string>& assignments) {
   return settings;
 }
 
+/// Works like open_dataset(). `files` are those of the dataset `name`.
+DataSource open_files(const std::string& name, const SourceFiles& files, const ReadOptions& options, uint64_t seed,
+                      const Frontend& frontend) {
+  if (is_in_memory(name, frontend)) return frontend.load_data(options);
+  require_data_path(name);
+  return options.holds_out() ? load_with_test(files, seed, options) : load_data(files, seed, options);
+}
+
+/// Returns the files of the dataset `name`, which need not exist.
+SourceFiles files_of(const std::string& name) { return is_synthetic(name) || is_path(name) ? name : find_data(name); }
+
+/// Describes the training data of a run, read with `options`, in the cheapest way that their kind allows.
+HeaderSurvey describe_data(const Settings& settings, const SourceFiles& files, const ReadOptions& options,
+                           const Frontend& frontend) {
+  const auto shape_by_loading = [&] { return shape_of(open_data(settings, files, frontend)); };
+  const bool has_sites = !options.data_dependent;
+  const std::string name = config_of(settings).data.path;
+  if (has_sites || is_in_memory(name, frontend)) return {shape_by_loading()};
+  if (is_synthetic(name)) {
+    const bool is_converted = options.size > 0 || options.channels > 0 || !options.classes.empty();
+    const bool needs_labels = config_of(settings).data.partition.kind != "iid";
+    return {is_converted || needs_labels ? shape_by_loading() : default_synthetic_shape(name)};
+  }
+  if (const std::optional<DataShape> known = known_shape(settings); known && find_data(name).empty()) return {*known};
+  require_data_path(name);
+  const std::optional<RawSplit> split = training_split(files, options);
+  if (!split) return {shape_by_loading()};
+  return {{split->schema(), split->count, split->labels}, split->median_side};
+}
+
 }  // namespace
 
 SettingsSource settings_source(const std::string& name) {
@@ -326,9 +356,7 @@ std::string require_data_path(const std::string& name) {
 }
 
 DataSource open_dataset(const std::string& name, const ReadOptions& options, uint64_t seed, const Frontend& frontend) {
-  if (is_in_memory(name, frontend)) return frontend.load_data(options);
-  const std::string path = require_data_path(name);
-  return options.holds_out() ? load_with_test(path, seed, options) : load_data(path, seed, options);
+  return open_files(name, files_of(name), options, seed, frontend);
 }
 
 std::optional<DataSource> find_dataset(const std::string& name, const ReadOptions& options, uint64_t seed,
@@ -366,9 +394,16 @@ std::vector<DatasetMetadata> served_sites(const std::string& folder) try {
        Folder(folder) / ".sites");
 }
 
+SourceFiles data_files(const Settings& settings) { return files_of(config_of(settings).data.path); }
+
 DataSource open_data(const Settings& settings, const Frontend& frontend) {
+  return open_data(settings, data_files(settings), frontend);
+}
+
+DataSource open_data(const Settings& settings, const SourceFiles& files, const Frontend& frontend) {
   if (config_of(settings).data.sites.empty())
-    return open_dataset(config_of(settings).data.path, data_options(settings), config_of(settings).run.seed, frontend);
+    return open_files(config_of(settings).data.path, files, data_options(settings), config_of(settings).run.seed,
+                      frontend);
   ReadingReport report(data_options(settings));
   const std::optional<DataSource> eval_data = evaluation_data(settings, frontend);
   const DataSource data = sites_data_source(
@@ -406,23 +441,23 @@ std::optional<DataShape> known_shape(const Settings& settings) {
   return shape;
 }
 
-DataShape data_shape(const Settings& settings, const Frontend& frontend, int64_t* median_side) {
-  // Loading the data is the fallback. Synthetic data, standard datasets and raw files have cheaper ways.
-  const auto shape_by_loading = [&] { return shape_of(open_data(settings, frontend)); };
-  const bool has_sites = !(config_of(settings).data.sites + read_options(settings).site_column).empty();
-  const std::string name = config_of(settings).data.path;
-  if (has_sites || is_in_memory(name, frontend)) return shape_by_loading();
-  const ReadOptions options = data_options(settings);
-  if (is_synthetic(name)) {
-    const bool is_converted = options.size > 0 || options.channels > 0 || !options.classes.empty();
-    const bool needs_labels = config_of(settings).data.partition.kind != "iid";
-    return is_converted || needs_labels ? shape_by_loading() : default_synthetic_shape(name);
-  }
-  if (const std::optional<DataShape> known = known_shape(settings); known && find_data(name).empty()) return *known;
-  const std::optional<RawSplit> split = training_split(require_data_path(name), options);
-  if (!split) return shape_by_loading();
-  if (median_side) *median_side = split->median_side;
-  return {split->schema(), split->count, split->labels};
+DataShape data_shape(const Settings& settings, const SourceFiles& files, const Frontend& frontend) {
+  return describe_data(settings, files, data_options(settings), frontend).shape;
+}
+
+DataShape data_shape(const Settings& settings, const Frontend& frontend) {
+  return data_shape(settings, data_files(settings), frontend);
+}
+
+HeaderSurvey survey_headers(const Settings& settings, const SourceFiles& files, const Frontend& frontend) {
+  ReadOptions unreported;
+  unreported.on_read = [](const RawSource&) {};
+  const ReadingReport silent(unreported);
+  Settings unsplit = settings;
+  unsplit.set("data.hold_out=no");  // A held-out split would need the pixels.
+  ReadOptions options = data_options(unsplit);
+  options.skips_values = true;
+  return describe_data(unsplit, files, options, frontend);
 }
 
 namespace {

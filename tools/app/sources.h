@@ -96,7 +96,13 @@ std::vector<Site> remote_sites(const std::vector<DatasetMetadata>& all);
 /// Returns the sites that serve() has recorded in a run folder; none for other runs.
 std::vector<DatasetMetadata> served_sites(const std::string& folder);
 
-/// Opens the training data of a run: data.sites if it is set, otherwise data.path.
+/// Returns the files of data.path, which need not exist. The calls that get them share one listing of their folder.
+SourceFiles data_files(const Settings& settings);
+
+/// Opens the training data of a run: data.sites if it is set, otherwise data.path, whose data_files() are `files`.
+DataSource open_data(const Settings& settings, const SourceFiles& files, const Frontend& frontend);
+
+/// Works like the overload above, and lists the files itself.
 DataSource open_data(const Settings& settings, const Frontend& frontend = {});
 
 /// Opens data.path as the evaluation data of a multi-site run. Returns nullopt if it is a bare name, as in a preset,
@@ -109,9 +115,21 @@ void locate_data(Settings& settings);
 /// Returns the shape in which `settings` read a standard dataset ("mnist", "cifar10", ...), or nullopt for other data.
 std::optional<DataShape> known_shape(const Settings& settings);
 
-/// Returns the shape of a run's data, for plan(). Uses known_shape() if the dataset is not on this machine. If
-/// `median_side` is not null, it receives RawSplit::median_side, the median shorter side of images with mixed sizes.
-DataShape data_shape(const Settings& settings, const Frontend& frontend = {}, int64_t* median_side = nullptr);
+/// Returns the shape of a run's data, for plan(). Uses known_shape() if the dataset is not on this machine. `files` are
+/// the data_files() of `settings`.
+DataShape data_shape(const Settings& settings, const SourceFiles& files, const Frontend& frontend);
+
+/// Works like the overload above, and lists the files itself.
+DataShape data_shape(const Settings& settings, const Frontend& frontend = {});
+
+/// Describes the images of a dataset before any is held out.
+struct HeaderSurvey {
+  DataShape shape;
+  int64_t median_side = 0;  ///< see RawSplit::median_side
+};
+
+/// Works like data_shape(), but decodes no image file whose header tells its size, and reports no finding.
+HeaderSurvey survey_headers(const Settings& settings, const SourceFiles& files, const Frontend& frontend);
 
 /// Loads a generator from a run folder, a checkpoint inside one, or a generator file. With `mean`, averages all
 /// generators of a checkpoint (FedAvg). Loading a checkpoint needs the run's data.

@@ -29,7 +29,7 @@ void check_classes(RawSource& source) {
       fmt::format("class \"{}\" is only in the test split",
                   *unseen < std::ssize(train.class_names) ? train.class_names[*unseen] : std::to_string(*unseen));
   // If the splits name or number a class differently, each has a class that the other lacks.
-  if (!source.has_class_folders && !std::ranges::includes(tested, trained))
+  if (!source.class_folders.match_labels && !std::ranges::includes(tested, trained))
     add_findings(
         train.findings,
         {{Finding::kDoubtfulLabels,

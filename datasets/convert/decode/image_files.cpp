@@ -94,14 +94,16 @@ RawSource read_image_files(ImageFiles files, const TransformOptions& shape, cons
   const auto decoder = std::make_shared<SampleDecoder>(shared);
   RawSource source{.train = make_split(shared, decoder, /*is_test=*/false), .skipped = std::move(set.listing.skipped)};
   if (has_test_files(set)) source.test = make_split(shared, decoder, /*is_test=*/true);
-  choose_window(set, source);
-  note_windows(set);
-  survey_values(set);
+  if (!options.skips_values) {
+    choose_window(set, source);
+    note_windows(set);
+    survey_values(set);
+  }
   note_declared_properties(set);
   note_field_of_view(set);
   note_conversions(set);
   note_alpha_weighting(set);
-  check_dropped_transparency(set);
+  if (!options.skips_values) check_dropped_transparency(set);
   source.train.findings = set.findings;
   source.train.pixel_info = set.info;
   return source;

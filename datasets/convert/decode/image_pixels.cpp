@@ -89,22 +89,6 @@ Image to_8_bit_image(ImageSet& set, const ImageFile& file, Frame& frame) {
   return image;
 }
 
-/// Returns the image_key() of a decoded `frame` of a file with this `header`.
-uint64_t key_of_frame(const ImageHeader& header, const Frame& frame) {
-  if (header.is_high_depth) {
-    const int64_t area = header.height * header.width;
-    std::vector<float> planes(frame.values.size());  // [C, H, W], transposed from [H, W, C]
-    for (int64_t i = 0; i < std::ssize(planes); ++i) planes[i] = frame.values[i % area * header.channels + i / area];
-    return image_key(planes, header.channels);
-  }
-  Image image{header.height, header.width, header.channels, frame.pixels};
-  if (header.has_bands) return image_key(image.pixels, /*channels=*/1);  // Bands are hashed as they are stored.
-  if (has_alpha(header)) flatten_alpha(image);
-  std::vector<uint8_t> planes(image.pixels.size());
-  write_planes(image, image.channels, planes.data());
-  return image_key(planes, image.channels);
-}
-
 /// Writes the samples of frame `index` of `file` to their place in `images` [samples, channels, height, width].
 void convert_frame(ImageSet& set, const ImageFile& file, int64_t index, Frame& frame, uint8_t* images) {
   const int64_t crops = set.shape.crops_of(file.header.height, file.header.width);
@@ -127,13 +111,32 @@ uint64_t hash_compressed(const ImageSet& set, const ImageFile& file) {
   return checksum64(pixels.data(), pixels.size());
 }
 
-/// Returns true if hashing `file` decodes it, and its samples are known by then. Those of a file of more than 8 bits
-/// are not, because their window depends on which files are held out.
-bool is_converted_while_hashed(const ImageFile& file) {
-  return file.key == 0 && !is_reducible(file.header) && !file.header.is_high_depth;
-}
+/// Returns true if hashing `file` decodes it. Its window is known by then: choose_window() itself hashes the files
+/// whose window depends on which are held out.
+bool is_converted_while_hashed(const ImageFile& file) { return file.key == 0 && !is_reducible(file.header); }
 
 }  // namespace
+
+uint64_t key_of_frame(const ImageHeader& header, const Frame& frame) {
+  if (header.is_high_depth) {
+    const int64_t area = header.height * header.width;
+    std::vector<float> planes(frame.values.size());  // [C, H, W], transposed from [H, W, C]
+    for (int64_t i = 0; i < std::ssize(planes); ++i) planes[i] = frame.values[i % area * header.channels + i / area];
+    return image_key(planes, header.channels);
+  }
+  Image image{header.height, header.width, header.channels, frame.pixels};
+  if (header.has_bands) return image_key(image.pixels, /*channels=*/1);  // Bands are hashed as they are stored.
+  if (has_alpha(header)) flatten_alpha(image);
+  std::vector<uint8_t> planes(image.pixels.size());
+  write_planes(image, image.channels, planes.data());
+  return image_key(planes, image.channels);
+}
+
+uint64_t key_of_file(const std::vector<uint64_t>& frame_keys) {
+  // A single frame keeps its own key, so that an image is held out whether it comes from a file or from an array.
+  return frame_keys.size() == 1 ? frame_keys.front()
+                                : checksum64(frame_keys.data(), frame_keys.size() * sizeof(uint64_t));
+}
 
 void flatten_alpha(Image& image) {
   const int64_t colors = --image.channels;
@@ -195,7 +198,7 @@ void SampleDecoder::hash_files() {
 }
 
 uint64_t SampleDecoder::hash_and_convert(ImageFile& file) {
-  const bool converts = converted_ && is_converted_while_hashed(file);
+  const bool converts = converted_.has_value();
   std::vector<uint8_t> images(converts ? samples_of(*set_, file) * sample_bytes() : 0);
   std::vector<uint64_t> keys;
   decode_or_fail(*set_, file, [&](int64_t index, Frame& frame) {
@@ -206,8 +209,7 @@ uint64_t SampleDecoder::hash_and_convert(ImageFile& file) {
     if (converts) file.converted_at = converted_->append(std::as_bytes(std::span(images)));
   } catch (const Error&) {  // A quota or a limit on the size of files was reached, so the file is decoded again.
   }
-  // A single frame keeps its own key, so that an image is held out whether it comes from a file or from an array.
-  return keys.size() == 1 ? keys.front() : checksum64(keys.data(), keys.size() * sizeof(uint64_t));
+  return key_of_file(keys);
 }
 
 void SampleDecoder::read_image(const ImageFile& file, int64_t sample, uint8_t* pixels) {

@@ -50,6 +50,12 @@ class SampleDecoder {
   std::list<std::pair<const ImageFile*, std::shared_ptr<Volume>>> cache_;  // most recently used first
 };
 
+/// Returns the image_key() of a decoded `frame` of a file with this `header`.
+uint64_t key_of_frame(const ImageHeader& header, const Frame& frame);
+
+/// Returns the ImageFile::key of a file without a group, given the key_of_frame() of each of its frames.
+uint64_t key_of_file(const std::vector<uint64_t>& frame_keys);
+
 /// Composites an image on white and drops its alpha channel. Blends without gamma correction, as browsers do.
 void flatten_alpha(Image& image);
 

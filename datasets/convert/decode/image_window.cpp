@@ -2,11 +2,13 @@
 
 #include <algorithm>
 #include <cmath>
+#include <map>
 #include <mutex>
 #include <optional>
 #include <random>
 #include <span>
 
+#include "datasets/convert/decode/image_pixels.h"
 #include "datasets/convert/decode/window.h"
 #include "datasets/held_out.h"
 #include "datasets/pixel_text.h"
@@ -64,14 +66,14 @@ void sample_frame_values(const ImageFile& file, int64_t index, const Frame& fram
 }
 
 /// Decodes all frames of more than 8 bits, of which there are `high_depth_frames`. Counts the windows that their
-/// files declare, and samples the values of the training frames that declare none.
+/// files declare, and samples the values of the training frames that declare none. Also sets the keys of these files,
+/// which decide whether they are held out.
 WindowEvidence gather_window_evidence(ImageSet& set, const RawSource& source, int64_t high_depth_frames) {
   const bool will_hold_out = !source.test && set.options.data_dependent && set.options.holds_out();
-  const std::vector<bool> held_out =
-      will_hold_out ? held_out_mask(source.train, /*redraws=*/set.options.split_version > 1) : std::vector<bool>();
   const int64_t per_frame = std::max<int64_t>(16, kWindowSamples / high_depth_frames);
   std::mutex guard;
   WindowEvidence evidence;
+  std::map<int64_t, std::vector<float>> samples;  // by the index in the training split
   const auto inspect = [&](const ImageFile& file, int64_t index, const Frame& frame) {
     if (!frame.window) check_may_use_data(set.options, file.entry->name);
     const std::lock_guard lock(guard);
@@ -85,13 +87,22 @@ WindowEvidence gather_window_evidence(ImageSet& set, const RawSource& source, in
     }
     const bool has_same_range = !evidence.type_range || *evidence.type_range == frame.range;
     evidence.type_range = has_same_range ? frame.range : Window();
-    const bool is_unseen = file.is_test || (!held_out.empty() && held_out[file.first + index]);
-    if (!is_unseen) sample_frame_values(file, index, frame, per_frame, evidence.sample);
+    if (!file.is_test) sample_frame_values(file, index, frame, per_frame, samples[file.first + index]);
   };
   for_each_file(set, "choosing the window of", [&](ImageFile& file) {
-    if (file.header.is_high_depth)
-      decode_or_fail(set, file, [&](int64_t index, Frame& frame) { inspect(file, index, frame); });
+    if (!file.header.is_high_depth) return;
+    const bool needs_key = will_hold_out && file.key == 0;
+    std::vector<uint64_t> keys;
+    decode_or_fail(set, file, [&](int64_t index, Frame& frame) {
+      if (needs_key) keys.push_back(key_of_frame(file.header, frame));
+      inspect(file, index, frame);
+    });
+    if (needs_key) file.key = key_of_file(keys);
   });
+  const std::vector<bool> held_out =
+      will_hold_out ? held_out_mask(source.train, /*redraws=*/set.options.split_version > 1) : std::vector<bool>();
+  for (const auto& [index, values] : samples)
+    if (held_out.empty() || !held_out[index]) evidence.sample.append_range(values);
   return evidence;
 }
 

@@ -51,24 +51,15 @@ bool holds_images(const SourceFiles& source) {
   return false;
 }
 
-bool has_class_folders(const ImageFiles& files) {
-  const auto is_in_class_folder = [&](const ImageFiles::Entry& entry) {
-    return entry.label < 0 || ("/" + entry.name).contains("/" + files.class_names[entry.label] + "/");
-  };
-  return std::ranges::all_of(files.train, is_in_class_folder) && std::ranges::all_of(files.test, is_in_class_folder);
-}
-
 /// Passes `files` to the reader for paired images, or for plain images.
 RawSource read_listed_files(ImageFiles files, const ReadOptions& options) {
   const ImageFiles::Entry& first = files.train.front();
-  const std::string class_pattern = files.class_pattern;
-  const bool folders_are_classes = !class_pattern.empty() || has_class_folders(files);
+  ClassFolders class_folders = files.class_folders;
   const bool has_partners = !first.mask.empty() || !first.condition.empty() || !first.contrasts.empty();
   RawSource source = has_partners
                          ? require_import("reading masks and pairs").read_paired_files(std::move(files), options)
                          : read_image_files(std::move(files), options, options);
-  source.class_pattern = class_pattern;
-  source.has_class_folders = folders_are_classes;
+  source.class_folders = std::move(class_folders);
   return source;
 }
 
@@ -105,7 +96,7 @@ Index make_index(FileTree tree, const ReadOptions& options, std::string_view suf
     const bool is_layout_guessed = options.images.empty();
     if (is_layout_guessed && index.doubts.empty()) find_doubts(index, options, /*compares_images=*/suffix.empty());
     note_unread_names(index, options);
-    if (options.holds_out() && options.split_version > 1) group_numbered_patients(index);
+    group_numbered_patients(index, options);
   }
   skip_other_files(index);
   return index;

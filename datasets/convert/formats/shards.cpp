@@ -357,7 +357,7 @@ RawSource read_shards(const SourceFiles& source, const Paths& shards,
     check_folders_are_explained(index, shards, options);
     if (!index.has(&IndexRow::label)) doubt_other_files(index, options);
   }
-  if (options.holds_out() && options.split_version > 1) group_numbered_patients(index);
+  group_numbered_patients(index, options);
   skip_other_files(index);
   return read_index(std::move(index), options);
 }

@@ -108,6 +108,13 @@ void hand_over_reader(FileTree& tree, ImageFiles& files) {
   };
 }
 
+bool lie_in_class_folders(const ImageFiles& files) {
+  const auto is_in_class_folder = [&](const ImageFiles::Entry& entry) {
+    return entry.label < 0 || ("/" + entry.name).contains("/" + files.class_names[entry.label] + "/");
+  };
+  return std::ranges::all_of(files.train, is_in_class_folder) && std::ranges::all_of(files.test, is_in_class_folder);
+}
+
 }  // namespace
 
 ImageFiles image_files_of(Index index, const ListOptions& options) {
@@ -130,8 +137,7 @@ ImageFiles image_files_of(Index index, const ListOptions& options) {
                    .site_names = {names.sites.begin(), names.sites.end()},
                    .skipped = std::move(tree.skipped),
                    .attribute_names = attribute_names_of(index),
-                   .groups_are_given = index.groups_are_given,
-                   .class_pattern = index.class_pattern};
+                   .groups_are_given = index.groups_are_given};
   files.class_names = ordered_index_classes(index, names);
   std::map<std::string, int32_t> numbers;
   for (const std::string& name : files.class_names) numbers.emplace(name, &name - files.class_names.data());
@@ -151,6 +157,7 @@ ImageFiles image_files_of(Index index, const ListOptions& options) {
     files.train.back().name = tree.prefix + path;
   }
 
+  files.class_folders = {index.class_pattern, !index.class_pattern.empty() || lie_in_class_folders(files)};
   files.findings = std::move(index.findings);
   note_uneven_rows(files, names, ungrouped, options);
   hand_over_reader(tree, files);

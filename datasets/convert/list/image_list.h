@@ -45,7 +45,7 @@ struct ImageFiles {
   PixelInfo pixel_info;           ///< what the layout says about the pixels
   int64_t volumes = 1;            ///< equal parts into which the frames of each file are divided
   int64_t volume = 0;             ///< index of the one among these parts that is read
-  std::string class_pattern;      ///< the path pattern by which folders became classes; else empty
+  ClassFolders class_folders;
 };
 
 /// Returns the per-image attributes, groups and sites for `entries`, where entry i yields frames[i] images. The images

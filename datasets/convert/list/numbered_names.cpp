@@ -43,7 +43,8 @@ bool names_number_sets(const std::vector<IndexRow>& rows, const Words& counted) 
   return sets.size() > 1 && 2 * std::ranges::count_if(sets, has_several) > std::ssize(sets);
 }
 
-void group_numbered_patients(Index& index) {
+void group_numbered_patients(Index& index, const SplitOptions& options) {
+  if (!options.holds_out() || options.split_version == 1) return;
   const bool knows_patients = index.has(&IndexRow::group) || index.layouts.contains(Layout::kDicom);
   if (knows_patients || !names_number_sets(index.rows, kPatientWords)) return;
   if (index.has_test_split()) return warn_about_shared_patients(index);

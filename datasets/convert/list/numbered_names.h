@@ -7,6 +7,7 @@
 
 #include "datasets/convert/list/index.h"
 #include "datasets/convert/list/path_words.h"
+#include "datasets/convert/options.h"
 
 namespace agon {
 
@@ -22,7 +23,7 @@ std::string numbered_word(std::string_view name, const Words& counted);
 bool names_number_sets(const std::vector<IndexRow>& rows, const Words& counted);
 
 /// Sets IndexRow::guessed_group from file names that number patients, such as patient3_a.png, unless the rows have
-/// a test split or their patients are known.
-void group_numbered_patients(Index& index);
+/// a test split, their patients are known, or `options` hold out no images by patient.
+void group_numbered_patients(Index& index, const SplitOptions& options);
 
 }  // namespace agon

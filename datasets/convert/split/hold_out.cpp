@@ -127,7 +127,7 @@ void name_classes_by_labels(RawSplit& all) {
 }
 
 /// Returns `all` with the `chosen` images as its test split, or with others if the chosen ones have near duplicates
-/// among the training images. `class_pattern` is RawSource::class_pattern.
+/// among the training images. `class_pattern` is ClassFolders::pattern.
 RawSource with_new_test_split(const RawSplit& all, const std::vector<bool>& chosen, const std::string& class_pattern,
                               const SplitOptions& options, const StoreSplits& store) {
   const DuplicateSearch first_search =
@@ -188,7 +188,7 @@ RawSource hold_out(RawSource source, const SplitOptions& options, const StoreSpl
     return with_given_splits(std::move(source), store);
   }
   name_classes_by_labels(all);  // The highest label may end up in only one of the splits.
-  return with_new_test_split(all, chosen, source.class_pattern, options, store);
+  return with_new_test_split(all, chosen, source.class_folders.pattern, options, store);
 }
 
 std::map<std::string, RawSplit> split_by_site(const RawSplit& all) {

@@ -226,10 +226,10 @@ void resume(Trainer& trainer, const std::string& folder, bool prints, const Fron
 void check_outside_dataset(const std::string& folder, const Settings& settings) {
   const std::string data = config_of(settings).data.path;
   std::error_code ignored;
-  if (!std::filesystem::is_directory(data, ignored) || detect_format(data, read_options(settings)).kind != "folder")
-    return;
+  if (!std::filesystem::is_directory(data, ignored)) return;
   const std::filesystem::path within = std::filesystem::proximate(std::filesystem::absolute(folder), data, ignored);
-  if (!within.is_absolute() && *within.begin() != "..")
+  const bool is_inside = !within.is_absolute() && *within.begin() != "..";
+  if (is_inside && detect_format(data, read_options(settings)).kind == "folder")
     fail(ErrorCode::kUsage,
          "{} is inside the image folder {}, where its samples would become training data; choose another --out", folder,
          data);
@@ -274,14 +274,9 @@ void print_outcome(const PreparedRun& run, const Summary& summary, const Fronten
 }
 
 /// Returns the size for the images of `settings`, with its reason, or nullopt if they can keep their own.
-std::optional<SizeChoice> size_from_headers(const Settings& settings, const Frontend& frontend) {
-  ReadOptions unreported;  // Training reads the data again, and reports then.
-  unreported.on_read = [](const RawSource&) {};
-  const ReadingReport silent(unreported);
-  Settings headers_only = settings;
-  headers_only.set("data.hold_out=no");  // A held-out split would need the pixels.
-  int64_t median_side = 0;               // stays 0 if all images have the same size
-  DataShape shape = data_shape(headers_only, frontend, &median_side);
+std::optional<SizeChoice> size_from_headers(const Settings& settings, const SourceFiles& files,
+                                            const Frontend& frontend) {
+  auto [shape, median_side] = survey_headers(settings, files, frontend);
   const bool has_mixed_sizes = median_side > 0;
   if (!has_mixed_sizes) return size_for_budget(settings, shape);
 
@@ -297,7 +292,7 @@ std::optional<SizeChoice> size_from_headers(const Settings& settings, const Fron
 /// Sets data.size so that the images suit the compute budget (see size_for_budget()), and prints the reason. Does so
 /// only if the networks, the iterations and the size are all automatic. Data at sites, in-memory arrays and synthetic
 /// data keep their size. Collective: rank 0 decides, and broadcasts the size.
-void choose_size(Settings& settings, const Frontend& frontend, Communicator& processes) {
+void choose_size(Settings& settings, const SourceFiles& files, const Frontend& frontend, Communicator& processes) {
   const RunConfig& config = config_of(settings);
   const ReadOptions reading = data_options(settings);
   const bool is_all_automatic = is_automatic(settings, "generator") && is_automatic(settings, "discriminator") &&
@@ -306,10 +301,19 @@ void choose_size(Settings& settings, const Frontend& frontend, Communicator& pro
   const bool has_sites = !reading.data_dependent;
   if (has_sites || config.data.path == kInMemory || is_synthetic(config.data.path)) return;
   std::optional<SizeChoice> choice;
-  if (processes.rank() == 0) choice = size_from_headers(settings, frontend);
+  if (processes.rank() == 0) choice = size_from_headers(settings, files, frontend);
   if (choice) frontend.print("agon: {}\n", choice->reason);
   if (const std::string size = processes.broadcast(choice ? choice->size : std::string()); !size.empty())
     settings.set_text("data.size", size);
+}
+
+/// Opens the data of `run`, after choose_size(), and checks that a new run's folder is outside them. Collective.
+DataSource open_sized_data(PreparedRun& run, const Frontend& frontend) {
+  const SourceFiles files = data_files(run.settings);
+  choose_size(run.settings, files, frontend, *frontend.processes);
+  DataSource data = open_data(run.settings, files, frontend);
+  run.check_folder();
+  return data;
 }
 
 /// Warns about the automatic settings, once in a process, and about an mpirun that cannot survive a failed rank.
@@ -343,8 +347,9 @@ PlanResult plan_run(const SettingsArguments& arguments, const Frontend& frontend
     fail(ErrorCode::kUsage, "agon plan expects {}", ways_to_start());
   const SettingsSource source = source_of(arguments);
   Settings settings = settings_of_source(source, overrides_of(arguments));
-  choose_size(settings, frontend, *local_communicator());
-  const DataShape shape = data_shape(settings, frontend);
+  const SourceFiles files = data_files(settings);
+  choose_size(settings, files, frontend, *local_communicator());
+  const DataShape shape = data_shape(settings, files, frontend);
   const Settings open = std::exchange(settings, complete_settings(settings, shape, *local_communicator()));
   check_uses_all_data(open, settings, shape);
   nlohmann::json result = plan(settings, shape);
@@ -368,9 +373,7 @@ TrainResult train(const TrainArguments& arguments, Frontend& frontend) {
   frontend.on_stoppable(run.folder);
 
   // Load the data, at a size that suits the budget.
-  choose_size(run.settings, frontend, *frontend.processes);
-  const DataSource data = open_data(run.settings, frontend);
-  run.check_folder();
+  const DataSource data = open_sized_data(run, frontend);
 
   // Choose everything that the settings leave open.
   const DataShape shape = shape_of(data);
