@@ -25,10 +25,13 @@ class SourceFiles {
   const std::filesystem::path& path() const { return path_; }
   /// Returns the files, which the first call lists. Throws like open_file_tree().
   const FileTree& tree() const;
+  /// Returns what lies directly in the folder, which the first call lists; nothing if it cannot be listed.
+  const std::vector<std::filesystem::directory_entry>& entries() const;
 
  private:
   std::filesystem::path path_;
   mutable std::shared_ptr<const FileTree> tree_;
+  mutable std::optional<std::vector<std::filesystem::directory_entry>> entries_;
 };
 
 /// Lists what a file may lack that the others of its dataset have.

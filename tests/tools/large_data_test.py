@@ -9,6 +9,7 @@ import json
 import os
 import pathlib
 import resource
+import shutil
 import signal
 import subprocess
 import sys
@@ -155,6 +156,22 @@ class LargeDataTest(unittest.TestCase):
             self.assertRegex(self.agon(command, 4, max_file=1 << 20), r"\(\d+ MB\) in a temporary file in tmp: .*; set TMPDIR to")
         self.assertIn("cannot write out.safetensors", self.agon("data convert in out.safetensors", 4, max_file=1 << 20))
         self.assertEqual(sorted(set(os.listdir()) - {"cache"}), ["in", "in.h5", "tmp"])
+
+    def test_auto_lists_a_folder_once_and_reads_a_deep_image_little_more_often_than_another(self):
+        if not shutil.which("strace") or subprocess.run(["strace", "true"], capture_output=True, check=False).returncode != 0:
+            self.skipTest("needs strace")
+        reads = {}
+        for name, scale, dtype in ("shallow", 1, np.uint8), ("deep", 16, np.uint16):
+            for i in range(KINDS):
+                os.makedirs(f"{name}/class-{i % 2}", exist_ok=True)
+                Image.fromarray(IMAGES[i, 0].astype(dtype) * scale).save(f"{name}/class-{i % 2}/{i}.png")
+            subprocess.run(["strace", "-f", "-e", "trace=openat", "-o", "calls", BUILD / "bin/agon", "plan", "--data", name, "--set",
+                            "discriminator.backbone=none"], check=True, capture_output=True, env={**os.environ, "AGON_CACHE": "cache"})
+            opened = [line.split('"')[1].rstrip("/") for line in pathlib.Path("calls").read_text().splitlines() if '"' in line]
+            self.assertEqual(opened.count(f"{name}/class-1"), 1)
+            self.assertLessEqual(opened.count(name), 4)  # The others check the permission, and look for known formats.
+            reads[name] = opened.count(f"{name}/class-1/33.png")
+        self.assertEqual(reads["deep"], reads["shallow"] + 2)  # to choose the window, and to check it
 
     def test_temporary_files_have_no_name_and_a_killed_process_leaves_none(self):
         self.write_hdf5(STRIPES)  # The search keeps the process alive until it is killed.

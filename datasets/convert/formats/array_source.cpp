@@ -48,7 +48,7 @@ RawSource read_array_source(const SourceFiles& source, const ReadOptions& option
 }
 
 /// Returns true if `folder` has files of several arrays with names such as train.h5 and test.h5.
-bool has_a_file_for_each_split(const fs::path& folder) {
+bool has_a_file_for_each_split(const SourceFiles& folder) {
   const auto has_file = [&](bool for_training) {
     const auto is_split = [&](const ArrayName& name) {
       return name.split != ArrayName::kNone && (name.split == ArrayName::kTrain) == for_training;
@@ -62,8 +62,8 @@ bool has_a_file_for_each_split(const fs::path& folder) {
 bool is_array_source(const SourceFiles& source) {
   const fs::path& path = source.path();
   if (fs::is_directory(path)) {
-    const std::vector<fs::path> files = array_files(path, names_images);
-    if (files.empty()) return has_a_file_for_each_split(path) && !has_images(path);
+    const std::vector<fs::path> files = array_files(source, names_images);
+    if (files.empty()) return has_a_file_for_each_split(source) && !has_images(path);
     return !(std::ranges::all_of(files, is_generated) && has_images(path));
   }
   if (has_array_suffix(path)) return true;

@@ -120,12 +120,13 @@ bool begins_like_cifar(const fs::path& path, const Flavor& flavor) {
 }
 
 /// Returns the folder or archive to read, which is `path` or a child of it; empty if there is none.
-fs::path locate(const fs::path& path, const Flavor& flavor) {
+fs::path locate(const SourceFiles& source, const Flavor& flavor) {
+  const fs::path& path = source.path();
   if (!fs::is_directory(path)) return has_tar_suffix(path.filename()) ? path : fs::path();
   for (const std::string& folder : {flavor.folder, flavor.python_folder})
     if (fs::is_directory(path / folder)) return path / folder;
   fs::path archive;
-  for (const auto& entry : fs::directory_iterator(path)) {
+  for (const auto& entry : source.entries()) {
     const std::string name = entry.path().filename();
     if (flavor.is_train(name) && entry.is_regular_file()) return path;
     const bool is_python = name.find("-python") != std::string::npos;  // The binary version is preferred.
@@ -135,8 +136,8 @@ fs::path locate(const fs::path& path, const Flavor& flavor) {
   return archive;
 }
 
-bool is_cifar(const fs::path& path, const Flavor& flavor) {
-  const fs::path found = locate(path, flavor);
+bool is_cifar(const SourceFiles& source, const Flavor& flavor) {
+  const fs::path found = locate(source, flavor);
   return !found.empty() && (fs::is_directory(found) || begins_like_cifar(found, flavor));
 }
 
@@ -266,19 +267,19 @@ RawSource read_cifar(const fs::path& path, const Flavor& flavor) {
   return {.train = std::move(*train), .test = join(parts, flavor, found, /*test=*/true)};
 }
 
-const RegisterReader kCifar10(
-    {.kind = "cifar10",
-     .expects = "cifar-10-python.tar.gz, cifar-10-binary.tar.gz, or the folder of either",
-     .recognizes = [](const SourceFiles& source) { return is_cifar(source.path(), cifar10()); },
-     .read = [](const SourceFiles& source, const ReadOptions&) { return read_cifar(source.path(), cifar10()); },
-     .rank = 31});
+const RegisterReader kCifar10({.kind = "cifar10",
+                               .expects = "cifar-10-python.tar.gz, cifar-10-binary.tar.gz, or the folder of either",
+                               .recognizes = [](const SourceFiles& source) { return is_cifar(source, cifar10()); },
+                               .read = [](const SourceFiles& source,
+                                          const ReadOptions&) { return read_cifar(source.path(), cifar10()); },
+                               .rank = 31});
 const RegisterReader kCifar100(
     {.kind = "cifar100",
      .expects = "cifar-100-python.tar.gz, cifar-100-binary.tar.gz, or the folder of either",
      .recognizes =
          [](const SourceFiles& source) {
            const fs::path& path = source.path();
-           if (!is_cifar(path, cifar100())) return false;
+           if (!is_cifar(source, cifar100())) return false;
            if (fs::is_directory(path) && is_cifar(path, cifar10()))
              fail(ErrorCode::kData, "{} holds both CIFAR-10 and CIFAR-100; pass the folder or archive of only one",
                   path.string());

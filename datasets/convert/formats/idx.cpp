@@ -76,10 +76,11 @@ fs::path labels_of(const fs::path& images) {
 }
 
 /// Returns the IDX image files whose names contain `part`, sorted. Also looks in "raw", where torchvision stores them.
-std::vector<fs::path> idx_image_files(const fs::path& folder, const std::string& part) {
+std::vector<fs::path> idx_image_files(const SourceFiles& source, const std::string& part) {
+  const fs::path& folder = source.path();
   std::vector<fs::path> found;
   std::error_code ignored;
-  for (const auto& entry : fs::directory_iterator(folder, ignored)) {
+  for (const auto& entry : source.entries()) {
     const std::string name = entry.path().filename();
     const std::string plain = entry.path().extension() == ".gz" ? entry.path().stem() : entry.path().filename();
     const bool fits = name.find(part) != std::string::npos && name.find("images") != std::string::npos &&
@@ -244,26 +245,28 @@ RawSource read_mnist(const SourceFiles& files, const ReadOptions& options) {
   return source;
 }
 
-bool is_mnist(const fs::path& path) {
+bool is_mnist(const SourceFiles& source) {
+  const fs::path& path = source.path();
   if (!fs::is_directory(path)) return false;
-  const std::vector<fs::path> images = idx_image_files(path, "train");
+  const std::vector<fs::path> images = idx_image_files(source, "train");
   return !images.empty() && images[0].filename().string().starts_with("train");
 }
 
-bool is_idx(const fs::path& path) {
-  if (fs::is_directory(path)) return !idx_image_files(path, "images").empty();
+bool is_idx(const SourceFiles& source) {
+  const fs::path& path = source.path();
+  if (fs::is_directory(path)) return !idx_image_files(source, "images").empty();
   return path.filename().string().find("idx3-ubyte") != std::string::npos;
 }
 
 const RegisterReader kMnist(
     {.kind = "mnist",
      .expects = "a folder with train-images-idx3-ubyte and train-labels-idx1-ubyte (.gz or not)",
-     .recognizes = [](const SourceFiles& source) { return is_mnist(source.path()); },
+     .recognizes = is_mnist,
      .read = read_mnist,
      .rank = 10});
 const RegisterReader kIdx({.kind = "idx",
                            .expects = "a file like NAME-images-idx3-ubyte (.gz or not), or a folder with one",
-                           .recognizes = [](const SourceFiles& source) { return is_idx(source.path()); },
+                           .recognizes = is_idx,
                            .read = read_idx,
                            .rank = 20});
 

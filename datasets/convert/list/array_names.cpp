@@ -84,10 +84,9 @@ bool starts_with_magic(const MappedFile& file, std::string_view magic) {
   return std::string_view(reinterpret_cast<const char*>(file.bytes().data()), file.bytes().size()).starts_with(magic);
 }
 
-std::vector<fs::path> array_files(const fs::path& folder, const std::function<bool(const ArrayName&)>& keep) {
+std::vector<fs::path> array_files(const SourceFiles& folder, const std::function<bool(const ArrayName&)>& keep) {
   std::vector<fs::path> files;
-  std::error_code ignored;
-  for (const auto& entry : fs::directory_iterator(folder.empty() ? "." : folder, ignored))
+  for (const auto& entry : folder.entries())
     if (has_array_suffix(entry.path()) && entry.path().extension() != ".safetensors" &&
         !entry.path().filename().string().starts_with('.') && keep(ArrayName(entry.path().stem())))
       files.push_back(entry.path());

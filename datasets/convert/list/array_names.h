@@ -9,6 +9,8 @@
 
 #include "engine/io/files.h"
 
+#include "datasets/convert/source.h"
+
 namespace agon {
 
 /// Describes what an array's name, such as "x_train" or "test_labels", says about its contents.
@@ -33,7 +35,7 @@ bool has_array_suffix(const std::filesystem::path& path);
 bool starts_with_magic(const MappedFile& file, std::string_view magic);
 
 /// Returns the sorted NumPy and HDF5 files of a folder for whose names `keep` is true.
-std::vector<std::filesystem::path> array_files(const std::filesystem::path& folder,
+std::vector<std::filesystem::path> array_files(const SourceFiles& folder,
                                                const std::function<bool(const ArrayName&)>& keep);
 
 }  // namespace agon
