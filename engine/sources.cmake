@@ -112,6 +112,7 @@ set(AGON_DISTRIBUTED_SOURCES
     engine/distributed/screening.cpp
     engine/distributed/state_registry.cpp
     engine/distributed/training_loop.cpp
+    engine/distributed/value_sums.cpp
     engine/distributed/world.cpp
     engine/distributed/world_values.cpp
     engine/sim/comm_stats.cpp

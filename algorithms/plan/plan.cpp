@@ -52,10 +52,10 @@ class WeightedStats {
   /// Returns the bytes that one participant sends and receives, by message kind.
   json sides(int64_t participant) const {
     json list = json::object();
-    for (const MessageKind kind : detail::kMessageKinds)
-      if (const auto found = traffic_.find({kind, participant}); found != traffic_.end())
-        list[name(kind)] = {{"received_bytes", std::llround(found->second.received.bytes)},
-                            {"sent_bytes", std::llround(found->second.sent.bytes)}};
+    for (const auto& [key, entry] : traffic_)
+      if (key.second == participant)
+        list[name(key.first)] = {{"received_bytes", std::llround(entry.received.bytes)},
+                                 {"sent_bytes", std::llround(entry.sent.bytes)}};
     return list;
   }
 

@@ -423,6 +423,7 @@ Tensor as_vector(const ModelImpl& model, const StridedPtr<float>& arena) {
 /// Returns the memory of `x`. Throws Error(kUsage) unless it has one number for each weight of `model`.
 Tensor checked_vector(const char* call, const ModelImpl& model, const Value& x) {
   checked_tape(call, {x}, model.tape.get());
+  model.check_present();
   if (const int64_t P = model.batched.network().parameters(); sizes_of(x) != Sizes{1, 1, 1, P})
     fail(ErrorCode::kUsage, "{} expected [1, {} features] for the {}, got {}", call, P, model.name(), shape_text(x));
   return tensor_of(x);
@@ -483,6 +484,7 @@ void backpropagate_loss(const std::vector<Model>& models, const Value& loss, boo
   std::set<const ModelImpl*> distinct;
   for (const Model& model : models) {
     check_trains(model.impl());
+    model.impl().check_present();
     if (steps) check_can_step(model.impl());
     const bool has_used_loss =
         model.impl().has_gradients && loss.impl().node && model.impl().last_loss.lock() == loss.impl().node;
@@ -506,6 +508,12 @@ void ModelImpl::check_buffers() const {
          "the EMA of the {} has the batch statistics or singular vectors of other weights; first call "
          "ema.update_bn(8, [&] {{ ema(inputs); }}), with new inputs in each pass",
          name());
+}
+
+void ModelImpl::check_present() const {
+  if (!is_present)
+    fail(ErrorCode::kUsage, "the {} lives only on the workers [{}]; use it within world.on() of some of these", name(),
+         fmt::join(holders, ", "));
 }
 
 void ModelImpl::change_weights(const char* call) {
@@ -532,6 +540,7 @@ ModelImpl& Model::impl() const {
 BatchedModel& Model::batched() const { return impl().batched; }
 
 std::vector<Value> Model::outputs(std::vector<Value> inputs, const CallOptions& requested) const {
+  impl().check_present();
   CallOptions options = requested;
   if (!requested.part) options.part = resized_network(impl(), inputs);
   const Network& network = options.part ? *options.part : batched().network();
@@ -587,7 +596,14 @@ void Model::set_learning_rate(double rate) const {
   batched().optimizer().set_peak_rate(rate);
 }
 
+void Model::reset_optimizer() const {
+  check_trains(impl());
+  impl_->check_present();
+  batched().optimizer().reset();
+}
+
 Value Model::weights() const {
+  impl().check_present();
   Tape& tape = *impl().tape;
   const Tensor all = as_vector(*impl_, batched().weights());
   const auto rule = [model = impl_](BackwardContext& c) {
@@ -628,6 +644,8 @@ void Model::copy_from(const Model& other) const {
   if (other.impl().tape != impl().tape)
     fail(ErrorCode::kUsage, "copy_from() expected a model in the same place as the {}; use world.broadcast()",
          impl_->name());
+  impl_->check_present();
+  other.impl().check_present();
   impl_->change_weights("copy_from()");
   batched().copy_from(other.batched(), other.batched().first(), batched().replicas(), batched().first());
   impl_->has_stale_buffers = other.impl().has_stale_buffers;

@@ -61,6 +61,8 @@ class Model {
   void step() const;
   /// Replaces OptimizerOptions::learning_rate, which the optimizer's schedule multiplies.
   void set_learning_rate(double rate) const;
+  /// Zeroes the optimizer's moments and step counts.
+  void reset_optimizer() const;
 
   /// Returns the trained parameters as one vector [1, P], which a loss may use. They follow each other as in
   /// torch.nn.utils.parameters_to_vector, but a convolution's weight has the axes [Kh, Kw, Cin, Cout], and a linear

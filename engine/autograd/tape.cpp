@@ -452,8 +452,8 @@ std::optional<GeneratorWeights> Tape::fetch(const BatchedModel& model, int64_t w
 }
 
 void Tape::distribute(BatchedModel& model, const std::function<GeneratorWeights()>& read) {
-  const GeneratorWeights values = math.replicas > 0 ? read() : GeneratorWeights();
-  for (int64_t r = 0; r < math.replicas; ++r) model.set_replica(r, values.weights, values.state);
+  const GeneratorWeights values = model.replicas() > 0 ? read() : GeneratorWeights();
+  for (int64_t r = 0; r < model.replicas(); ++r) model.set_replica(r, values.weights, values.state);
 }
 
 Tensor memory_of(const Value& x) {

@@ -80,6 +80,8 @@ struct ModelImpl {
   void change_weights(const char* call);
   /// Throws Error(kUsage) if this is an EMA that needs Model::update_bn().
   void check_buffers() const;
+  /// Throws Error(kUsage) if the tape computes for a worker that does not hold this model.
+  void check_present() const;
   /// Returns the name of the network.
   const std::string& name() const { return batched.network().name(); }
 
@@ -99,6 +101,8 @@ struct ModelImpl {
   Scratch scratch{batched};                                ///< temporary memory for second derivatives
   std::list<std::shared_ptr<const Network>> resized = {};  ///< networks for other image sizes, most recent first
   std::unique_ptr<BatchedModel> owned = {};                ///< owns `batched` for a standalone model; else null
+  std::vector<int64_t> holders = {};                       ///< the workers that it lives on, sorted; empty: all
+  bool is_present = true;                                  ///< false unless the tape computes only for `holders`
 };
 
 /// Describes the replicas that a tape computes for.

@@ -437,6 +437,23 @@ Value Value::clamp(double min, double max) const {
          (below * std::max(min, -kLargest) + above * std::min(max, kLargest));
 }
 
+Value Value::topk(int64_t k) const {
+  const int64_t size = tensor_of(*this).row_size();
+  if (k < 1 || k > size)
+    fail(ErrorCode::kUsage, "topk() expected k from 1 to {} for {}, got {}", size, shape_text(*this), k);
+  Tape& tape = *impl().tape;
+  const Value kept = tape.copy(*this);
+  tape.note(static_cast<double>(k));
+  tape.run(ops::Compress{.codec = ops::Compress::Codec::kTopK,
+                         .replicas = tape.math.replicas,
+                         .rows = batch(),
+                         .cols = size,
+                         .x = tensor_of(kept).block(),
+                         .keep = k});
+  const auto rule = [kept](const BackwardContext& c) { return std::vector{c.dy[0] * (kept.abs() > 0)}; };
+  return tape.record({tape.view(kept, 0, batch(), shape())}, {{*this}, rule});
+}
+
 // To avoid overflow in exp(), subtracts the softmax-weighted mean of the logits in place of their maximum. The two
 // differ by at most log(C).
 Value Value::log_softmax() const {
@@ -524,6 +541,11 @@ Value operator/(const Value& a, const Value& b) {
 }
 Value operator/(double a, const Value& b) { return map_elements({Function::kReciprocal, 0, a}, b); }
 Value operator>(const Value& a, double b) { return map_elements({Function::kRelu, /*derivative=*/1}, a - b).detach(); }
+
+Value where(const Value& condition, const Value& a, const Value& b) {
+  const Value takes_a = condition.abs() > 0;
+  return takes_a * a + (1 - takes_a) * b;
+}
 
 Value full_like(const Value& like, double value) { return like.impl().tape->full(sizes_of(like), value); }
 

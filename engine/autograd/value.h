@@ -97,6 +97,10 @@ class Value {
   Value tanh() const;
   /// Limits finite elements to [min, max].
   Value clamp(double min, double max) const;
+  /// Keeps the `k` elements of largest magnitude in each sample, the first ones in a tie, and sets the others to 0, as
+  /// Compression::Kind::kTopK does. Unlike torch.topk, it keeps the shape. Throws Error(kUsage) unless a sample has at
+  /// least `k` >= 1 elements.
+  Value topk(int64_t k) const;
   /// Returns the logarithm of the softmax over the channels.
   Value log_softmax() const;
   /// Returns the softmax over the channels.
@@ -149,10 +153,18 @@ inline Value operator-(const Value& a) { return a * -1; }
 Value operator/(const Value& a, const Value& b);
 Value operator/(double a, const Value& b);
 inline Value operator/(const Value& a, double b) { return a * (1 / b); }
-/// Returns a constant that is 1 where `a` is greater than `b`, and 0 elsewhere.
+/// Compares finite elements, and returns a constant that is 1 where the comparison holds, and 0 elsewhere.
 Value operator>(const Value& a, double b);
-/// Returns a constant that is 1 where `a` is less than `b`, and 0 elsewhere.
 inline Value operator<(const Value& a, double b) { return -a > -b; }
+inline Value operator>=(const Value& a, double b) { return 1 - (a < b); }
+inline Value operator<=(const Value& a, double b) { return 1 - (a > b); }
+inline Value operator>(const Value& a, const Value& b) { return a - b > 0; }
+inline Value operator<(const Value& a, const Value& b) { return b > a; }
+inline Value operator>=(const Value& a, const Value& b) { return 1 - (a < b); }
+inline Value operator<=(const Value& a, const Value& b) { return 1 - (a > b); }
+/// Returns `a` where `condition` is not 0, and `b` elsewhere, like torch.where. Both must be finite, even where they
+/// are not chosen.
+Value where(const Value& condition, const Value& a, const Value& b);
 
 /// Multiplies the K channels of each pixel of `a` [B, H, W, K] by a matrix, and returns [B, H, W, M]. `b` is either one
 /// matrix, as K vectors of M features, or one for each sample, [B, 1, K, M], as in torch.bmm.

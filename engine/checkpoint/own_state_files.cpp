@@ -64,8 +64,8 @@ std::deque<WorkerState> add_own_state(SafetensorsWriter& writer, World& world) {
       writer.add(own_tensor_name(worker, name), "F32", {std::ssize(values)}, values.data());
   };
   const std::vector<int64_t>& alive = world.membership().local_workers();
-  std::deque<WorkerState> counters;
-  for (const int64_t worker : alive) add(worker, counters.emplace_back(own.counters_of(worker)));
+  std::deque<WorkerState> extras;
+  for (const int64_t worker : alive) add(worker, extras.emplace_back(own.extras_of(worker)));
   std::vector<int64_t> away;
   for (const auto& [worker, state] : own.kept()) {
     if (std::ranges::contains(alive, worker)) continue;
@@ -73,14 +73,18 @@ std::deque<WorkerState> add_own_state(SafetensorsWriter& writer, World& world) {
     add(worker, state);
   }
   writer.metadata("own", json_text({{"alive", alive}, {"away", away}}));
-  return counters;
+  return extras;
 }
 
 void read_kept_states(const SafetensorsFile& file, World& world) {
   const ListedWorkers listed = listed_workers(file, world);
-  for (const int64_t worker : listed.away)
-    if (world.membership().rank_of(worker) == world.processes().rank())
-      world.loop().own_state.kept()[worker] = read_own_state(file, listed, world, worker).value();
+  OwnState& own = world.loop().own_state;
+  const auto is_local = [&](int64_t worker) { return world.membership().rank_of(worker) == world.processes().rank(); };
+  for (const int64_t worker : listed.away | std::views::filter(is_local))
+    own.kept()[worker] = read_own_state(file, listed, world, worker).value();
+  if (own.has_partial_models())
+    for (const int64_t worker : listed.alive | std::views::filter(is_local))
+      own.set_partial_models(worker, read_own_state(file, listed, world, worker).value());
 }
 
 std::optional<int64_t> recover_own_state(const std::string& folder, World& world, int64_t worker,

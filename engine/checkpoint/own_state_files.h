@@ -1,8 +1,8 @@
 // How the files of a checkpoint hold the workers' OwnState.
 //
 // The own models and buffers of an alive worker are rows of the usual tensors. The tensors "worker N/NAME" hold what
-// those lack: an alive worker's counters, and the whole state of a worker that is away. The metadata "own" lists both
-// kinds of workers, so that a site can recover its state from its part alone.
+// those lack: an alive worker's OwnState::extras_of(), and the whole state of a worker that is away. The metadata "own"
+// lists both kinds of workers, so that a site can recover its state from its part alone.
 #pragma once
 
 #include <deque>
@@ -18,7 +18,8 @@ namespace agon {
 /// Adds the own state of this rank's workers to `writer`. Returns arrays that must live until it has written them.
 [[nodiscard]] std::deque<WorkerState> add_own_state(SafetensorsWriter& writer, World& world);
 
-/// Reads into OwnState::kept() the states in `file` of this rank's workers that are away.
+/// Reads into OwnState::kept() the states in `file` of this rank's workers that are away, and restores the
+/// models that live on some workers only.
 void read_kept_states(const SafetensorsFile& file, World& world);
 
 /// Reads the own state of `worker` into OwnState::kept(), from the newest intact part in `folder` that has it and

@@ -39,20 +39,20 @@ std::vector<bool> uploading_workers(const Mixing& matrix) {
 }  // namespace
 
 void Accounting::record_scatter(const std::vector<int64_t>& workers, const Tensor& batch, bool labeled,
-                                const Compression& compression) {
+                                const Compression& compression, MessageKind kind) {
   std::vector<Transfer> sent;
   for (const int64_t worker : workers) {
-    sent.push_back({MessageKind::kBatches, kServer, worker, compression.bytes(batch.batch, batch.row_size())});
+    sent.push_back({kind, kServer, worker, compression.bytes(batch.batch, batch.row_size())});
     if (labeled) sent.push_back({MessageKind::kLabels, kServer, worker, batch.batch * int64_t{sizeof(int32_t)}});
   }
   trace_.record_send(std::move(sent));
 }
 
 void Accounting::record_gather(const std::vector<int64_t>& workers, const Tensor& feedback,
-                               const Compression& compression) {
+                               const Compression& compression, MessageKind kind) {
   std::vector<Transfer> sent;
   for (const int64_t worker : workers)
-    sent.push_back({MessageKind::kFeedback, worker, kServer, compression.bytes(feedback.batch, feedback.row_size())});
+    sent.push_back({kind, worker, kServer, compression.bytes(feedback.batch, feedback.row_size())});
   trace_.record_send(std::move(sent));
 }
 
@@ -85,9 +85,12 @@ void Accounting::record_all_reduce(int64_t floats) {
 }
 
 void Accounting::record_mix(const Mixing& matrix, int64_t floats, Precision precision, MessageKind kind, Route route) {
+  record_mix(matrix, message_bytes(floats, precision), kind, route);
+}
+
+void Accounting::record_mix(const Mixing& matrix, int64_t bytes, MessageKind kind, Route route) {
   const std::vector<int64_t>& owners = membership_.owners();
   const ops::Mix::Rows& rows = matrix.rows();
-  const int64_t bytes = message_bytes(floats, precision);
   std::vector<Transfer> sent;
   // Row i of the matrix lists the workers j whose models make up the new model of worker i.
   for (int64_t i = 0; i < matrix.workers(); ++i) {

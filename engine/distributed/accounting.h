@@ -29,9 +29,10 @@ class Accounting {
 
   /// Records one batch with the shape of a replica of `batch` from the server to each of `workers`, plus its labels.
   void record_scatter(const std::vector<int64_t>& workers, const Tensor& batch, bool labeled,
-                      const Compression& compression);
+                      const Compression& compression, MessageKind kind = MessageKind::kBatches);
   /// Records one message with the shape of a replica of `feedback` from each of `workers` to the server.
-  void record_gather(const std::vector<int64_t>& workers, const Tensor& feedback, const Compression& compression);
+  void record_gather(const std::vector<int64_t>& workers, const Tensor& feedback, const Compression& compression,
+                     MessageKind kind = MessageKind::kFeedback);
   /// Records one broadcast of `floats` values at `precision` from the server to all workers that hold a model.
   void record_broadcast(int64_t floats, Precision precision, MessageKind kind);
   /// Records one model of `floats` values at `precision` between two participants.
@@ -42,6 +43,8 @@ class Accounting {
   /// Records the models of `floats` values each that `matrix` moves along `route`. The server's reply counts as a
   /// broadcast if all receivers get the same model.
   void record_mix(const Mixing& matrix, int64_t floats, Precision precision, MessageKind kind, Route route);
+  /// Works like the overload above, for messages of `bytes` bytes each.
+  void record_mix(const Mixing& matrix, int64_t bytes, MessageKind kind, Route route);
   /// Records that discriminator i, of `floats` values, moves from its current worker to worker new_owners[i]. A
   /// discriminator that stays with its worker costs nothing.
   void record_migration(const std::vector<int64_t>& new_owners, int64_t floats);

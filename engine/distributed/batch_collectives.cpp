@@ -117,25 +117,26 @@ class BatchDelivery {
   const bool labeled_;
 };
 
-/// Sends the feedback of all workers to the server, compressed as `options` specify, and records the traffic. Returns
+/// Sends the feedback of all workers to the server, with `compression`, and records the traffic. Returns
 /// the feedback as [workers, b, ...] on the server. `out` is not written: it only gives the size that the server
 /// expects.
-Tensor upload_feedback(World& world, const Tensor& feedback, const Tensor& out, const ReduceOptions& options) {
+Tensor upload_feedback(World& world, const Tensor& feedback, const Tensor& out, const Compression& compression,
+                       MessageKind kind) {
   const int64_t N = std::ssize(world.membership().owners());
   const int64_t floats = feedback.size_per_replica();
   if (world.is_server() && floats != out.size_per_replica())
     fail(ErrorCode::kUsage, "expected {} feedback values per worker, the size of the server's buffer, got {}",
          out.size_per_replica(), floats);
   // Workers on the server's rank send no message, so they apply the lossy compression in place.
-  if (feedback.replicas > 0 && world.is_server()) options.compression.round_trip(world.device(), feedback);
-  world.accounting().record_gather(world.membership().owners(), feedback, options.compression);
+  if (feedback.replicas > 0 && world.is_server()) compression.round_trip(world.device(), feedback);
+  world.accounting().record_gather(world.membership().owners(), feedback, compression, kind);
 
   Tensor gathered = feedback;  // In a single process, all feedback is already in place.
   if (world.is_distributed()) {
     if (world.is_server())
       gathered = {world.router().staging<float>(N * floats), N, feedback.batch, feedback.shape, floats};
     // Every rank lists all messages, with null pointers for the memory of other ranks.
-    MessageBatch messages = world.router().messages(options.compression);
+    MessageBatch messages = world.router().messages(compression);
     for (int64_t n = 0; n < N; ++n) {
       const Replica replica = world.membership().replica_of(world.membership().owners().at(n));
       const float* const source = replica ? replica_rows(feedback).at(replica.index()) : nullptr;
@@ -156,7 +157,7 @@ bool has_empty_row(const ops::Mix::Rows& matrix) {
 }  // namespace
 
 void scatter(World& world, const Batch& batches, const std::vector<ScatterTarget>& targets,
-             const Compression& compression, bool labeled) {
+             const Compression& compression, bool labeled, MessageKind kind) {
   for (const ScatterTarget& target : targets)
     if (world.is_server() && batches.x.size_per_replica() != target.to.x.size_per_replica())
       fail(ErrorCode::kUsage, "scatter() expected batches of {} values, the size of the workers' buffers, got {}",
@@ -174,24 +175,25 @@ void scatter(World& world, const Batch& batches, const std::vector<ScatterTarget
     // Workers on the server's rank must see the same lossy values as remote ones.
     if (world.is_server() && local_workers > 0)
       compression.round_trip(world.device(), Batch{target.to.x, {}}.replicas(0, local_workers).x);
-    world.accounting().record_scatter(world.membership().owners(), target.to.x, labeled, compression);
+    world.accounting().record_scatter(world.membership().owners(), target.to.x, labeled, compression, kind);
   }
 }
 
-std::vector<bool> gather(World& world, const Tensor& feedback, const Tensor& out) {
+std::vector<bool> gather(World& world, const Tensor& feedback, const Tensor& out, const Compression& compression,
+                         MessageKind kind) {
   std::vector<int64_t> identity(world.membership().owners().size());
   std::iota(identity.begin(), identity.end(), 0);
   if (world.is_server() && out.replicas < std::ssize(identity))
     fail(ErrorCode::kUsage, "gather() expected an output with a replica for each of {} workers, got {}",
          identity.size(), out.replicas);
-  const Tensor gathered = upload_feedback(world, feedback, out, {});
+  const Tensor gathered = upload_feedback(world, feedback, out, compression, kind);
   if (world.is_server())  // Multiplying by the identity matrix copies each worker's row to `out`.
     world.device().run(ops::Mix{out.size_per_replica(), gathered.block(), out.block(), selection(identity)});
-  return world.router().screen_gradients("feedback", world.membership().owners(), out.block(), out.size_per_replica());
+  return world.router().screen_gradients(name(kind), world.membership().owners(), out.block(), out.size_per_replica());
 }
 
 void reduce(World& world, const Tensor& feedback, int64_t shift, float scale, const Tensor& sums, int64_t batches,
-            const ReduceOptions& options) {
+            const ReduceOptions& options, MessageKind kind) {
   const int64_t N = std::ssize(world.membership().owners());
   const std::vector<double>& weights = options.weights;
   const double total = std::accumulate(weights.begin(), weights.end(), 0.0);
@@ -200,9 +202,9 @@ void reduce(World& world, const Tensor& feedback, int64_t shift, float scale, co
     fail(ErrorCode::kUsage, "reduce() expected one weight for each of {} workers, got {}", N, weights.size());
   if (!weights.empty() && !(total > 0))
     fail(ErrorCode::kUsage, "reduce() expected the weights of the {} workers to have a positive sum, got {}", N, total);
-  const Tensor gathered = upload_feedback(world, feedback, sums, options);
+  const Tensor gathered = upload_feedback(world, feedback, sums, options.compression, kind);
   if (!world.is_server()) return;
-  const std::vector<bool> accepted = world.router().screen_gradients("feedback", world.membership().owners(),
+  const std::vector<bool> accepted = world.router().screen_gradients(name(kind), world.membership().owners(),
                                                                      gathered.block(), gathered.size_per_replica());
 
   // Build a sparse matrix [batches, workers] whose row k sums the accepted feedback on batch k.

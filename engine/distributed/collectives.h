@@ -50,13 +50,15 @@ namespace collectives {
 /// Set `labeled` if there are labels: a rank that runs neither the server nor a worker cannot tell from the buffers.
 /// Batch::condition is not sent. Throws Error(kUsage) if a target has another batch shape.
 void scatter(World& world, const Batch& batches, const std::vector<ScatterTarget>& targets,
-             const Compression& compression = {}, bool labeled = false);
+             const Compression& compression = {}, bool labeled = false, MessageKind kind = MessageKind::kBatches);
 /// Gathers every worker's feedback on the server.
-///   feedback [local workers, b, ...];  out [at least workers, b, ...], overwritten on the server
+///   feedback [local workers, b, ...], may be compressed in place;  out [at least workers, b, ...], overwritten on the
+///   server
 /// Returns, on the server, whether each worker's feedback was accepted. If screening is enabled, feedback that is not
 /// finite is rejected and replaced with zeros.
 /// Throws Error(kUsage) if the shapes differ.
-std::vector<bool> gather(World& world, const Tensor& feedback, const Tensor& out);
+std::vector<bool> gather(World& world, const Tensor& feedback, const Tensor& out, const Compression& compression = {},
+                         MessageKind kind = MessageKind::kFeedback);
 /// Computes the backward pass of scatter(): sums on the server the feedback of all workers that received the same
 /// batch, times `scale`. `shift` and k = `batches` are those of the scatter. A batch that no worker received gets 0.
 /// With a Byzantine-robust rule, such as the median, the sum is that rule's result times the number of its terms.
@@ -64,7 +66,20 @@ std::vector<bool> gather(World& world, const Tensor& feedback, const Tensor& out
 ///   sums [at least k, b, ...], overwritten on the server
 /// Throws Error(kUsage) if the shapes or `options.weights` are invalid.
 void reduce(World& world, const Tensor& feedback, int64_t shift, float scale, const Tensor& sums, int64_t batches,
-            const ReduceOptions& options = {});
+            const ReduceOptions& options = {}, MessageKind kind = MessageKind::kFeedback);
+/// Describes the workers' tensors for sum_rows().
+struct Terms {
+  Tensor original;          ///< [local workers, b, ...]
+  Tensor decoded;           ///< the same after Compression::round_trip()
+  Compression compression;  ///< in which `original` travels
+  std::string subject;      ///< names the tensors in reports of screening
+};
+/// Computes `matrix` [sums, workers] times the decoded `terms`. Sum i is computed on ranks[i], which gets each of its
+/// terms in one compressed message, and writes its sums to the replicas of `out` in order. If screening is enabled, a
+/// rank leaves out the terms that are not finite, and scales the others up to the same total weight. Records no
+/// traffic.
+void sum_rows(World& world, const Terms& terms, const ops::Mix::Rows& matrix, const std::vector<int>& ranks,
+              const Tensor& out);
 /// Sends `batch` [1, b, ...] from the server to `worker`, where it overwrites `to` [1, b, ...].
 void send(World& world, int64_t worker, const Batch& batch, bool labeled, const Batch& to);
 /// Returns on the server the `feedback` [1, b, ...] of `worker`. The result is valid until the next collective.

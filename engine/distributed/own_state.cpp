@@ -11,16 +11,30 @@ namespace {
 /// Adam's bias correction is 1.
 std::string counters_name(const std::string& model) { return model + ".counters"; }
 
+/// Returns the name of the learning rate with which a model was created.
+std::string configured_rate_name(const std::string& model) { return model + ".configured_rate"; }
+
+/// Returns the array `name` of `state`, or zeros if it has none with `count` values.
+std::vector<float> array_or_zeros(const WorkerState& state, const std::string& name, int64_t count) {
+  const auto found = state.find(name);
+  return found != state.end() && std::ssize(found->second) == count ? found->second : std::vector<float>(count);
+}
+
 }  // namespace
 
-void OwnState::add_model(const std::string& name, BatchedModel& model) {
-  Entry& entry = models_.emplace(name, Entry{&model}).first->second;
+void OwnState::add_model(const std::string& name, BatchedModel& model, const BatchedModel* original) {
+  Entry& entry = models_.emplace(name, Entry{&model, original}).first->second;
   world_.state().add_optional(
       "sharing of the " + name, [&entry] { return entry.is_shared ? nlohmann::json(true) : nlohmann::json(); },
       [this, &entry](const UntrustedJson* is_shared) {
         entry.is_shared = false;
         if (is_shared) set_shared(entry);
       });
+}
+
+void OwnState::add_partial_model(const std::string& name, BatchedModel& model) {
+  const auto rate = static_cast<float>(model.optimizer().options().learning_rate);
+  models_.emplace(name, Entry{.model = &model, .is_partial = true, .configured_rate = rate});
 }
 
 void OwnState::set_shared(Entry& entry) {
@@ -31,8 +45,11 @@ void OwnState::set_shared(Entry& entry) {
 }
 
 void OwnState::share(const BatchedModel& model) {
-  for (auto& [name, entry] : models_)
-    if (entry.model == &model && !entry.is_shared) set_shared(entry);
+  for (auto& [name, entry] : models_) {
+    if ((entry.model != &model && entry.original != &model) || entry.is_shared) continue;
+    set_shared(entry);
+    share(*entry.model);  // An average may have an average of its own.
+  }
 }
 
 bool OwnState::has(const BatchedModel& model) const {
@@ -44,42 +61,52 @@ bool OwnState::empty() const {
   return buffers_.empty() && std::ranges::all_of(models_, [](const auto& one) { return one.second.is_shared; });
 }
 
-void OwnState::for_each_array(int64_t replica,
-                              const std::function<void(const std::string&, float*, int64_t)>& visit) const {
-  for (const auto& [name, entry] : models_)
-    if (!entry.is_shared)
-      for (const BatchedModel::Arena& arena : entry.model->arenas())
-        visit(name + "." + arena.name, arena.rows.at(replica), arena.count);
-  for (const StateRegistry::Rows& rows : world_.state().rows())
-    if (buffers_.contains(rows.name)) visit(rows.name, rows.at(replica), rows.count());
+bool OwnState::has_partial_models() const {
+  return std::ranges::any_of(models_, [](const auto& one) { return one.second.is_partial; });
 }
 
-WorkerState OwnState::counters_of(int64_t worker) const {
-  const int64_t replica = world_.membership().replica_of(worker).index();
+void OwnState::read_arrays(const std::string& name, int64_t worker, WorkerState& state) const {
+  const BatchedModel& model = *models_.at(name).model;
+  if (const Replica replica = world_.state().replica_of(worker, model))
+    for (const BatchedModel::Arena& arena : model.arenas())
+      state[name + "." + arena.name] = to_host(world_.device(), arena.rows.at(replica.index()), arena.count);
+}
+
+WorkerState OwnState::extras_of(int64_t worker) const {
   WorkerState state;
   for (const auto& [name, entry] : models_) {
-    if (entry.is_shared || !entry.model->trains()) continue;
+    const Replica replica = world_.state().replica_of(worker, *entry.model);
+    if (entry.is_shared || !replica) continue;
+    if (entry.is_partial) read_arrays(name, worker, state);
+    if (!entry.model->trains()) continue;
     const Optimizer& optimizer = entry.model->optimizer();
-    state[counters_name(name)] = {static_cast<float>(optimizer.step_counts()[replica]),
-                                  optimizer.learning_rates()[replica]};
+    state[counters_name(name)] = {static_cast<float>(optimizer.step_counts()[replica.index()]),
+                                  optimizer.learning_rates()[replica.index()]};
+    if (entry.is_partial) state[configured_rate_name(name)] = {entry.configured_rate};
   }
   return state;
 }
 
 WorkerState OwnState::of(int64_t worker) const {
-  WorkerState state = counters_of(worker);
-  for_each_array(world_.membership().replica_of(worker).index(),
-                 [&](const std::string& name, float* values, int64_t count) {
-                   state[name] = to_host(world_.device(), values, count);
-                 });
+  WorkerState state = extras_of(worker);
+  for (const auto& [name, entry] : models_)
+    if (!entry.is_shared && !entry.is_partial) read_arrays(name, worker, state);
+  const int64_t replica = world_.membership().replica_of(worker).index();
+  for (const StateRegistry::Rows& rows : world_.state().rows())
+    if (buffers_.contains(rows.name)) state[rows.name] = to_host(world_.device(), rows.at(replica), rows.count());
   return state;
 }
 
 std::map<std::string, int64_t> OwnState::sizes() const {
   std::map<std::string, int64_t> sizes;
-  for (const auto& [name, entry] : models_)
-    if (!entry.is_shared && entry.model->trains()) sizes[counters_name(name)] = 2;
-  for_each_array(0, [&](const std::string& name, float*, int64_t count) { sizes[name] = count; });
+  for (const auto& [name, entry] : models_) {
+    if (entry.is_shared) continue;
+    if (entry.model->trains()) sizes[counters_name(name)] = 2;
+    if (entry.is_partial) sizes[configured_rate_name(name)] = 1;
+    for (const BatchedModel::Arena& arena : entry.model->arenas()) sizes[name + "." + arena.name] = arena.count;
+  }
+  for (const StateRegistry::Rows& rows : world_.state().rows())
+    if (buffers_.contains(rows.name)) sizes[rows.name] = rows.count();
   return sizes;
 }
 
@@ -94,26 +121,40 @@ void OwnState::keep(int64_t worker) {
   if (fresh_.contains(worker) && !empty()) kept_[worker] = of(worker);
 }
 
+void OwnState::write_model(const std::string& name, int64_t worker, const WorkerState& state) {
+  const Entry& entry = models_.at(name);
+  const Replica replica = world_.state().replica_of(worker, *entry.model);
+  if (!replica) return;
+  Device& device = world_.device();
+  for (const BatchedModel::Arena& arena : entry.model->arenas())
+    device.upload(arena.rows.at(replica.index()), array_or_zeros(state, name + "." + arena.name, arena.count).data(),
+                  arena.count * sizeof(float));
+  if (!entry.model->trains()) return;
+  const std::vector<float> counters = array_or_zeros(state, counters_name(name), 2);
+  const auto steps = static_cast<int32_t>(std::clamp(counters[0], 0.f, 1e9f));
+  // A run may resume with another learning rate.
+  const bool has_new_rate = array_or_zeros(state, configured_rate_name(name), 1).front() != entry.configured_rate;
+  const float rate = has_new_rate ? entry.configured_rate : counters[1];
+  device.upload(entry.model->optimizer().step_counts_ptr().at(replica.index()), &steps, sizeof(steps));
+  device.upload(entry.model->optimizer().learning_rates_ptr().at(replica.index()), &rate, sizeof(rate));
+}
+
+void OwnState::set_partial_models(int64_t worker, const WorkerState& state) {
+  for (const auto& [name, entry] : models_)
+    if (entry.is_partial) write_model(name, worker, state);
+}
+
 bool OwnState::restore(int64_t worker) {
   const auto kept = kept_.extract(worker);
   if (!fresh_.contains(worker) || empty()) return false;
   const WorkerState& state = kept ? kept.mapped() : fresh_.at(worker);
-  const auto array_of = [&](const std::string& name, int64_t count) {
-    const auto found = state.find(name);
-    return found != state.end() && std::ssize(found->second) == count ? found->second : std::vector<float>(count);
-  };
+  for (const auto& [name, entry] : models_)
+    if (!entry.is_shared) write_model(name, worker, state);
   const int64_t replica = world_.membership().replica_of(worker).index();
-  Device& device = world_.device();
-  for_each_array(replica, [&](const std::string& name, float* values, int64_t count) {
-    device.upload(values, array_of(name, count).data(), count * sizeof(float));
-  });
-  for (const auto& [name, entry] : models_) {
-    if (entry.is_shared || !entry.model->trains()) continue;
-    const std::vector<float> counters = array_of(counters_name(name), 2);
-    const auto steps = static_cast<int32_t>(std::clamp(counters[0], 0.f, 1e9f));
-    device.upload(entry.model->optimizer().step_counts_ptr().at(replica), &steps, sizeof(steps));
-    device.upload(entry.model->optimizer().learning_rates_ptr().at(replica), &counters[1], sizeof(float));
-  }
+  for (const StateRegistry::Rows& rows : world_.state().rows())
+    if (buffers_.contains(rows.name))
+      world_.device().upload(rows.at(replica), array_or_zeros(state, rows.name, rows.count()).data(),
+                             rows.count() * sizeof(float));
   return !kept;
 }
 

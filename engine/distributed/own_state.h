@@ -25,8 +25,11 @@ class OwnState {
   /// Keeps a reference to `world`, which owns this object.
   explicit OwnState(World& world) : world_(world) {}
 
-  /// Adds a model of the workers, which the StateRegistry holds under `name`.
-  void add_model(const std::string& name, BatchedModel& model);
+  /// Adds a model of the workers, which the StateRegistry holds under `name`. If it is the moving average of an
+  /// `original`, it is shared together with that.
+  void add_model(const std::string& name, BatchedModel& model, const BatchedModel* original = nullptr);
+  /// Adds a model from StateRegistry::add_partial_model().
+  void add_partial_model(const std::string& name, BatchedModel& model);
   /// Adds the per-worker tensor that the StateRegistry holds under `name`.
   void add_buffer(const std::string& name) { buffers_.insert(name); }
   /// Records that a collective sends `model`. Throws like TrainingLoop::note_outgoing().
@@ -38,8 +41,13 @@ class OwnState {
 
   /// Returns the own state of a local `worker` that is alive. Waits for the device.
   WorkerState of(int64_t worker) const;
-  /// Returns the optimizers' step counts and learning rates among of(worker), which are no tensors of a model.
-  WorkerState counters_of(int64_t worker) const;
+  /// Returns the part of of(worker) that the tensors of a checkpoint lack: the optimizers' step counts and learning
+  /// rates, and the models that live on some workers only.
+  WorkerState extras_of(int64_t worker) const;
+  /// Returns true if a model lives on some workers only.
+  bool has_partial_models() const;
+  /// Sets the models that live on some workers only, for a local `worker`, from its `state`.
+  void set_partial_models(int64_t worker, const WorkerState& state);
   /// Returns the names in of(), with the number of values of each.
   std::map<std::string, int64_t> sizes() const;
 
@@ -57,11 +65,15 @@ class OwnState {
  private:
   struct Entry {
     BatchedModel* model;
+    const BatchedModel* original = nullptr;
+    bool is_partial = false;
     bool is_shared = false;
+    float configured_rate = 0;  // the learning rate with which a partial model was created
   };
-  /// Calls visit(name, values, count) with each array of of() on the device, except the counters.
-  void for_each_array(int64_t replica,
-                      const std::function<void(const std::string& name, float* values, int64_t count)>& visit) const;
+  /// Adds the arrays of the model `name` that `worker` holds, if any, to `state`.
+  void read_arrays(const std::string& name, int64_t worker, WorkerState& state) const;
+  /// Sets the arrays and the counters of the model `name` that `worker` holds, if any. Those that `state` lacks are 0.
+  void write_model(const std::string& name, int64_t worker, const WorkerState& state);
   void set_shared(Entry& entry);
 
   World& world_;

@@ -5,6 +5,7 @@
 #include "engine/distributed/accounting.h"
 #include "engine/distributed/router.h"
 #include "engine/distributed/screening.h"
+#include "engine/distributed/state_registry.h"
 
 namespace agon {
 namespace {
@@ -12,7 +13,7 @@ namespace {
 /// Sends the weights and state of the model of `worker` to the server. Returns them on the server's rank, and empty
 /// vectors on the other ranks. Collective.
 GeneratorWeights receive_weights(const World& world, const BatchedModel& models, int64_t worker) {
-  const Replica replica = world.membership().replica_of(worker);
+  const Replica replica = world.state().replica_of(worker, models);
   GeneratorWeights weights;
   if (replica) weights = {models.replica_weights(replica.index()), models.replica_state(replica.index())};
   const int rank = world.membership().rank_of(worker);
@@ -93,6 +94,8 @@ void update_halo(World& world, const Neighbors& neighbors, BatchedModel& models)
 }
 
 GeneratorWeights fetch_model(const World& world, const BatchedModel& models, int64_t worker) {
+  if (!world.state().holds(worker, models))
+    fail(ErrorCode::kUsage, "worker {} does not hold the {}; name one that does", worker, models.network().name());
   if (!world.screening()) return receive_weights(world, models, worker);
   // Workers are untrusted: try one after another, beginning with `worker`, until one sends a finite model.
   const std::vector<int64_t>& owners = world.membership().owners();
@@ -100,6 +103,7 @@ GeneratorWeights fetch_model(const World& world, const BatchedModel& models, int
   for (size_t i = 0; i < owners.size(); ++i) {
     const size_t index = (static_cast<size_t>(world.membership().owner_index(worker)) + i) % owners.size();
     const int64_t candidate = owners[index];
+    if (!world.state().holds(candidate, models)) continue;
     weights = receive_weights(world, models, candidate);
     const bool is_finite = all_finite(weights.weights) && all_finite(weights.state);
     const bool server_accepts = world.processes().broadcast(int64_t{is_finite}) != 0;

@@ -114,6 +114,9 @@ class Router {
   /// Zeroes the server's `rows` [senders, count] that are not finite, and returns which are kept. Not a collective.
   std::vector<bool> screen_gradients(const std::string& subject, const std::vector<int64_t>& senders,
                                      StridedPtr<float> rows, int64_t count);
+  /// Works like the overload above, for `rows` that this rank has received, even if it is not the server's.
+  std::vector<bool> screen_received(const std::string& subject, const std::vector<int64_t>& senders,
+                                    StridedPtr<float> rows, int64_t count);
 
   // Stages 2 and 3.
 

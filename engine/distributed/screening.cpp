@@ -137,8 +137,13 @@ bool all_finite(std::span<const float> values) {
 
 std::vector<bool> Router::screen_gradients(const std::string& subject, const std::vector<int64_t>& senders,
                                            StridedPtr<float> rows, int64_t count) {
+  return world_.is_server() ? screen_received(subject, senders, rows, count) : std::vector(senders.size(), true);
+}
+
+std::vector<bool> Router::screen_received(const std::string& subject, const std::vector<int64_t>& senders,
+                                          StridedPtr<float> rows, int64_t count) {
   std::vector<bool> accepted(senders.size(), true);
-  if (!world_.screening() || !world_.is_server()) return accepted;
+  if (!world_.screening()) return accepted;
   for (int64_t r = 0; r < std::ssize(senders); ++r) {
     if (all_finite(HostRow(world_.device(), rows.at(r), count).values())) continue;
     accepted[r] = false;

@@ -31,9 +31,10 @@ void insert_replica(BatchedModel& model, int64_t replica) {
 
 /// Returns the traffic of copying `model`, with its optimizer state, from the worker `from` to the worker `to`.
 Transfer transfer_of_copy(const BatchedModel& model, int64_t from, int64_t to) {
+  // The kinds for models have the plural of their networks' names.
   MessageKind kind = MessageKind::kDiscriminators;
-  if (model.network().name() == "generator") kind = MessageKind::kGenerators;
-  if (model.network().name() == "teacher") kind = MessageKind::kTeachers;
+  for (const MessageKind other : {MessageKind::kGenerators, MessageKind::kTeachers})
+    if (name(other) == model.network().name() + "s") kind = other;
   const int64_t bytes = model.model_floats(/*with_optimizer_state=*/true) * static_cast<int64_t>(sizeof(float));
   return {kind, from, to, bytes};
 }
@@ -44,6 +45,8 @@ struct StateRegistry::Entry {
   std::string name;
   BatchedModel model;
   Lifetime lifetime;
+  std::vector<int64_t> holders = {};        // empty: all workers
+  std::vector<int64_t> local_holders = {};  // one for each replica
 };
 
 StateRegistry::StateRegistry(World& world) : world_(world) {}
@@ -61,6 +64,43 @@ BatchedModel& StateRegistry::add_model(const std::string& name, std::shared_ptr<
   options.trace = &world_.trace();
   return models_.emplace_back(Entry{name, {world_.shared_device(), std::move(network), options, workers}, lifetime})
       .model;
+}
+
+BatchedModel& StateRegistry::add_partial_model(const std::string& name, std::shared_ptr<const Network> network,
+                                               ModelOptions options, const std::vector<int64_t>& holders) {
+  std::vector<int64_t> local = holders;
+  std::erase_if(local,
+                [&](int64_t worker) { return world_.membership().rank_of(worker) != world_.processes().rank(); });
+  BatchedModel& model = add_model(name, std::move(network), std::move(options), Place::kWorkers, local);
+  models_.back().holders = holders;
+  models_.back().local_holders = std::move(local);
+  partial_models_.push_back(&models_.back());
+  return model;
+}
+
+const StateRegistry::Entry* StateRegistry::partial(const BatchedModel& model) const {
+  const auto found = std::ranges::find(partial_models_, &model, [](const Entry* entry) { return &entry->model; });
+  return found == partial_models_.end() ? nullptr : *found;
+}
+
+bool StateRegistry::holds(int64_t worker, const BatchedModel& model) const {
+  const Entry* const entry = partial(model);
+  return !entry || std::ranges::binary_search(entry->holders, worker);
+}
+
+Replica StateRegistry::replica_of(int64_t worker, const BatchedModel& model) const {
+  const Entry* const entry = partial(model);
+  if (!entry) return world_.membership().replica_of(worker);
+  const auto found = std::ranges::equal_range(entry->local_holders, worker);
+  return found.empty() ? Replica() : Replica(found.begin() - entry->local_holders.begin());
+}
+
+bool StateRegistry::are_adjacent(int64_t first, int64_t second) const {
+  return std::ranges::all_of(partial_models_, [&](const Entry* entry) {
+    const Replica a = replica_of(first, entry->model);
+    const Replica b = replica_of(second, entry->model);
+    return !a || !b || b.index() == a.index() + 1;
+  });
 }
 
 void StateRegistry::add(const std::string& name, const Tensor& rows) {
@@ -132,9 +172,17 @@ MetricSums& StateRegistry::add_metric(const std::string& name, Place place) {
 
 std::deque<ReplicaSlice> StateRegistry::slice_models(int64_t first, int64_t count) {
   std::deque<ReplicaSlice> slices;
+  const std::vector<int64_t>& local = world_.membership().local_workers();
   for (Entry& entry : models_) {
-    const bool holds_chunk = entry.model.capacity() < std::ssize(world_.membership().local_workers());
-    if (!entry.model.on_server()) slices.emplace_back(entry.model, holds_chunk ? 0 : first, count);
+    if (entry.model.on_server()) continue;
+    if (entry.holders.empty()) {
+      const bool holds_chunk = entry.model.capacity() < std::ssize(local);
+      slices.emplace_back(entry.model, holds_chunk ? 0 : first, count);
+      continue;
+    }
+    const bool is_held = count > 0 && std::ranges::all_of(std::span(local).subspan(first, count),
+                                                          [&](int64_t worker) { return holds(worker, entry.model); });
+    slices.emplace_back(entry.model, is_held ? replica_of(local[first], entry.model).index() : 0, is_held ? count : 0);
   }
   return slices;
 }
@@ -146,7 +194,7 @@ void StateRegistry::follow_schedule(int64_t position) {
 std::map<std::string, BatchedModel*> StateRegistry::models() {
   std::map<std::string, BatchedModel*> list;
   for (Entry& entry : models_)
-    if (entry.lifetime == Lifetime::kRun) list[entry.name] = &entry.model;
+    if (entry.lifetime == Lifetime::kRun && entry.holders.empty()) list[entry.name] = &entry.model;
   return list;
 }
 

@@ -49,6 +49,16 @@ class StateRegistry {
   /// gets a copy of another's.
   BatchedModel& add_model(const std::string& name, std::shared_ptr<const Network> network, ModelOptions options,
                           Place place, std::vector<int64_t> workers, Lifetime lifetime = Lifetime::kRun);
+  /// Creates a model with a replica for each of the sorted `holders` that runs on this rank, whether it is alive or
+  /// not. It is not among models(): OwnState saves it.
+  BatchedModel& add_partial_model(const std::string& name, std::shared_ptr<const Network> network, ModelOptions options,
+                                  const std::vector<int64_t>& holders);
+  /// Returns true unless `model` lives on some workers only, and `worker` is none of them.
+  bool holds(int64_t worker, const BatchedModel& model) const;
+  /// Returns the replica of `worker` in a `model` of the workers, which converts to false if this rank has none.
+  Replica replica_of(int64_t worker, const BatchedModel& model) const;
+  /// Returns true if the local workers `first` and `second` have consecutive replicas in each model that both hold.
+  bool are_adjacent(int64_t first, int64_t second) const;
   /// Registers a tensor [local workers, ...]. Its rows stay with their workers; a joining worker starts with zeros.
   void add(const std::string& name, const Tensor& rows);
   /// Registers a tensor of the server.
@@ -90,7 +100,7 @@ class StateRegistry {
   /// Removes a failed worker's replicas and rows. The last worker's models are kept for inspection. Throws Error(kRun)
   /// if other workers remain but the only discriminator was on this one.
   void remove_worker(int64_t worker);
-  /// Adds `worker`, and sends it a copy of the models of worker `source`, which must hold them. A program's own
+  /// Adds `worker`, and sends it a copy of the models of worker `source`, which must hold them. Its own
   /// models and buffers come from OwnState::restore() instead, whose result is returned. Collective.
   bool add_worker(int64_t worker, int64_t source);
   /// Moves replica i of `model` to worker owners[i]; see migrate_models(). Collective.
@@ -147,6 +157,8 @@ class StateRegistry {
     std::vector<float> values;  ///< a sum for each worker that holds a model, or the server's sum
     int64_t passes;             ///< number of terms in all of `values`
   };
+  /// Returns the entry of `model` if that lives on some workers only, and null otherwise.
+  const Entry* partial(const BatchedModel& model) const;
   /// Adds `value` to values_. Throws Error(kUsage) if the name is taken.
   void add_value(const std::string& name, Value value);
   /// Returns the device sums of `metric` since the last flush, gathered from all ranks. Collective.
@@ -160,6 +172,7 @@ class StateRegistry {
 
   World& world_;
   std::list<Entry> models_;
+  std::vector<const Entry*> partial_models_;
   std::vector<Rows> rows_;
   std::map<std::string, Value> values_;
   std::deque<MetricSums> metrics_;

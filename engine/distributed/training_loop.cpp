@@ -51,6 +51,10 @@ class WorldTape final : public Tape {
                                               on_server ? "server" : "workers"));
     if (!on_server && value.impl().origin) world_.loop().note_outgoing(value, "everybody");
     std::vector<float> values = Tape::read(value);
+    if (!world_.device().holds_data()) {  // Ones are valid weights and divisors, and 0 is a valid label.
+      std::ranges::fill(values, value.classes() > 0 ? 0.f : 1.f);
+      world_.loop().may_be_steered |= !is_read_only;
+    }
     world_.transport().check_failures();
     if (!on_server) return collectives::all_gather(world_, std::move(values), x.size_per_replica());
     return from_root(std::move(values), x.size_per_replica());
@@ -142,7 +146,7 @@ void check_options_apply(const OptimizerOptions& options, const std::string& mod
 void check_weights_are_finite(const TrainingLoop& loop) {
   for (const Model& model : loop.models) {
     const BatchedModel& batched = model.batched();
-    if (!batched.trains() || batched.network().parameters() == 0) continue;
+    if (!batched.trains() || batched.network().parameters() == 0 || !model.impl().holders.empty()) continue;
     Tape& tape = *model.impl().tape;
     // Reduce each replica's weights to their sum on the device. A NaN or infinite weight makes the sum non-finite.
     const Value sum = tape.empty(1, {});
@@ -166,13 +170,15 @@ void apply_restored_positions(TrainingLoop& loop) {
 
 /// Splits this rank's part of `workers` into ranges of consecutive replicas, each of at most `chunk` if that is
 /// positive. Returns one empty range if none of the workers is local.
-std::vector<TapeScope> scopes_of(const Membership& membership, const std::vector<int64_t>& workers, int64_t chunk) {
+std::vector<TapeScope> scopes_of(const World& world, const std::vector<int64_t>& workers, int64_t chunk) {
+  const Membership& membership = world.membership();
   std::vector<TapeScope> scopes;
   for (const int64_t worker : workers) {
     const Replica replica = membership.replica_of(worker);
     if (!replica) continue;
     const bool extends_last = !scopes.empty() && replica.index() == scopes.back().first + scopes.back().replicas &&
-                              scopes.back().replicas != chunk;
+                              scopes.back().replicas != chunk &&
+                              world.state().are_adjacent(membership.local_workers()[replica.index() - 1], worker);
     if (!extends_last) scopes.push_back({.first = replica.index()});
     ++scopes.back().replicas;
   }
@@ -187,8 +193,13 @@ class ActiveWorkers {
       : world_(world), are_all_(workers == world.membership().owners()) {
     world.loop().tape(Place::kServer).is_suspended = true;
     if (!are_all_) world.trace().set_active_workers(workers);
+    for (const Model& model : world.loop().models)
+      if (ModelImpl& impl = model.impl(); !impl.holders.empty())
+        impl.is_present =
+            std::ranges::all_of(workers, [&](int64_t worker) { return world.state().holds(worker, impl.batched); });
   }
   ~ActiveWorkers() {
+    for (const Model& model : world_.loop().models) model.impl().is_present = model.impl().holders.empty();
     Tape& tape = world_.loop().tape(Place::kWorkers);
     tape.enter(tape.whole());
     world_.loop().tape(Place::kServer).is_suspended = false;
@@ -431,7 +442,9 @@ void TrainingLoop::register_object(const std::string& description, const std::st
 }
 
 // NOLINTNEXTLINE(performance-unnecessary-value-param): runs once for each model
-Model TrainingLoop::add_model(std::shared_ptr<const Network> network, ModelOptions options, Place place) {
+Model TrainingLoop::add_model(std::shared_ptr<const Network> network, ModelOptions options,
+                              const Residence& residence) {
+  const auto& [place, holders, original] = residence;
   if (!network || !network->differentiates_all_inputs() || network->layer_list().empty())
     fail(ErrorCode::kUsage, "expected a network from sequential() or make_network()");
   if (options.replicas != 1 || options.seed != 0)
@@ -443,9 +456,10 @@ Model TrainingLoop::add_model(std::shared_ptr<const Network> network, ModelOptio
   if (options.precision == Precision::kDefault) options.precision = precision;
 
   // Declare the model with 32-bit hashes of its layers and options, by which ranks and checkpoints are compared.
-  register_object(fmt::format("the {} on the {} ({} parameters, layers {:08x})", network->name(),
-                              place == Place::kServer ? "server" : "workers", network->parameters(),
-                              short_checksum(layers.data(), layers.size())),
+  register_object(fmt::format("the {} on the {}{} ({} parameters, layers {:08x})", network->name(),
+                              place == Place::kServer ? "server" : "workers",
+                              holders.empty() ? "" : fmt::format(" [{}]", fmt::join(holders, ", ")),
+                              network->parameters(), short_checksum(layers.data(), layers.size())),
                   fmt::format(" with options {:08x}", hash_model_options(options)));
 
   // Create the replicas. Each model draws its initial weights from a random stream of its own.
@@ -453,9 +467,17 @@ Model TrainingLoop::add_model(std::shared_ptr<const Network> network, ModelOptio
   options.init_stream = static_cast<uint32_t>(models.size());
   options.differentiable = true;
   const std::string name = fmt::format("{} (model {})", network->name(), models.size());
-  const Model model = adopt(world.state().add_model(name, network, options, place, world.membership().local_workers()));
+  StateRegistry& state = world.state();
+  const Model model =
+      adopt(holders.empty() ? state.add_model(name, network, options, place, world.membership().local_workers())
+                            : state.add_partial_model(name, network, options, holders));
+  model.impl().holders = holders;
+  model.impl().is_present = holders.empty();
   if (is_own) self_check(model.batched());  // A Trainer checks all its models.
-  if (place == Place::kWorkers && program_code == ProgramCode::kConstructor) own_state.add_model(name, model.batched());
+  if (!holders.empty())
+    own_state.add_partial_model(name, model.batched());
+  else if (place == Place::kWorkers && program_code == ProgramCode::kConstructor)
+    own_state.add_model(name, model.batched(), original);
   register_host_state(world.state(), name, model, options.optimizer.schedule);
   return model;
 }
@@ -523,11 +545,21 @@ void TrainingLoop::end_loop() {
 }
 
 Model World::server_model(std::shared_ptr<const Network> network, const ModelOptions& options) {
-  return loop().add_model(std::move(network), options, Place::kServer);
+  return loop().add_model(std::move(network), options, {Place::kServer});
 }
 
 Model World::worker_model(std::shared_ptr<const Network> network, const ModelOptions& options) {
-  return loop().add_model(std::move(network), options, Place::kWorkers);
+  return loop().add_model(std::move(network), options, {Place::kWorkers});
+}
+
+Model World::worker_model(std::shared_ptr<const Network> network, const ModelOptions& options,
+                          std::vector<int64_t> workers) {
+  std::ranges::sort(workers);
+  if (workers.empty() || workers.front() < 0 || workers.back() >= membership_.workers() ||
+      std::ranges::adjacent_find(workers) != workers.end())
+    fail(ErrorCode::kUsage, "worker_model() expected one or more distinct workers from 0 to {}, got [{}]",
+         membership_.workers() - 1, fmt::join(workers, ", "));
+  return loop().add_model(std::move(network), options, {Place::kWorkers, std::move(workers)});
 }
 
 Model World::ema_model(const Model& model, double decay) {
@@ -535,9 +567,12 @@ Model World::ema_model(const Model& model, double decay) {
   const Place place = source.on_server() ? Place::kServer : Place::kWorkers;
   if (!(decay >= 0 && decay < 1) || model.impl().tape.get() != &loop().tape(place))
     fail(ErrorCode::kUsage, "ema_model() expected a model of this World and a decay in [0, 1), got {}", decay);
+  if (!model.impl().holders.empty())
+    fail(ErrorCode::kUsage, "ema_model() expected a model of all workers, but the {} lives on some only",
+         model.impl().name());
   loop().tape(place).note(decay);
-  const Model average =
-      loop().add_model(source.shared_network(), {.precision = source.precision(), .trains = false}, place);
+  const Model average = loop().add_model(source.shared_network(), {.precision = source.precision(), .trains = false},
+                                         {.place = place, .original = &source});
   return model.impl().averages.emplace_back(average, Ema(average.batched(), source, decay)).first;
 }
 
@@ -593,9 +628,10 @@ void World::on(std::vector<int64_t> workers, const std::function<void()>& body, 
   const auto draw_counts_before = rng_->draw_counts();
   const auto positions_before = training.positions;
   const auto history_before = tape.history;
-  const bool is_everybody = workers == membership_.owners() && chunk <= 0;
+  const std::vector<TapeScope> scopes = scopes_of(*this, workers, chunk);
+  const bool is_everybody = workers == membership_.owners() && chunk <= 0 && scopes.size() == 1;
   bool is_first_call = true;
-  for (TapeScope scope : scopes_of(membership_, workers, chunk)) {
+  for (TapeScope scope : scopes) {
     rng_->draw_counts() = draw_counts_before;
     std::ranges::copy(positions_before, training.positions.begin());
     tape.history = history_before;
@@ -615,6 +651,34 @@ void World::on(std::vector<int64_t> workers, const std::function<void()>& body, 
     body();
     check_no_worker_gradients(training);
   }
+}
+
+Value World::collect(std::vector<int64_t> workers, const std::function<Value()>& body, int64_t chunk) {
+  struct Part {
+    Value value;  // keeps `rows` alive
+    Tensor rows;
+    int64_t first;
+  };
+  Tape& tape = loop().tape(Place::kWorkers);
+  std::vector<Part> parts;
+  const auto keep_result = [&] {
+    const Value result = body();
+    checked_tape("the result of on()", {result}, &tape);
+    const Value constant = result.detach();
+    parts.push_back({constant, tensor_of(constant), tape.scope().first});
+  };
+  on(std::move(workers), keep_result, chunk);
+  const Value y = tape.full(sizes_of(parts.front().value), 0);
+  y.impl().origin = parts.front().value.impl().origin;
+  for (const auto& [value, rows, first] : parts) {
+    if (sizes_of(value) != sizes_of(y))
+      fail(ErrorCode::kUsage, "on() expected results of equal size, got {} and {}", shape_text(y), shape_text(value));
+    if (rows.replicas == 0) continue;
+    if (rows.replicas > 1) device_->flush();  // as in on()
+    const Math math{*device_, rows.replicas, tape.math.intra_op, tape.math.scratch};
+    math.assign(Batch{tensor_of(y), {}}.replicas(first, rows.replicas).x, rows);
+  }
+  return y;
 }
 
 Variable World::register_buffer(const std::string& name, const Value& initial) {

@@ -43,8 +43,14 @@ struct TrainingLoop {
   /// Appends the `description` of a new model, data loader or buffer to `fingerprint`, and checks that all ranks create
   /// the same object with the same `options`.
   void register_object(const std::string& description, const std::string& options = "");
+  /// Says on which workers a new model lives, and what it follows.
+  struct Residence {
+    Place place;
+    std::vector<int64_t> holders = {};       ///< sorted; empty: all workers
+    const BatchedModel* original = nullptr;  ///< the model of which it is the moving average
+  };
   /// Creates and registers a model.
-  Model add_model(std::shared_ptr<const Network> network, ModelOptions options, Place place);
+  Model add_model(std::shared_ptr<const Network> network, ModelOptions options, const Residence& residence);
   /// Returns a Model for replicas that are registered already.
   Model adopt(BatchedModel& batched);
   /// Returns a model that has gradients from Model::backward(), or null.
@@ -61,7 +67,7 @@ struct TrainingLoop {
   std::string state_version() const;
 
   World& world;
-  OwnState own_state{world};               ///< of a Program; empty for other code
+  OwnState own_state{world};
   bool is_own = false;                     ///< true if the user's code runs the training loop, false if a Trainer does
   Precision precision = Precision::kFp32;  ///< of the models that state none
   /// Says which code of a Program is running. Its constructor declares all state, and is not collective, because a
@@ -69,8 +75,10 @@ struct TrainingLoop {
   enum class ProgramCode { kNone, kConstructor, kMethod } program_code = ProgramCode::kNone;
   std::set<std::string> outgoing;  ///< describes each kind of tensor that has left the workers through the tape
   std::optional<std::set<std::string>> allowed_outgoing;  ///< if set, the only entries that `outgoing` may get
-  std::array<std::shared_ptr<Tape>, 2> tapes;             ///< the server's tape, then the workers'
-  std::vector<int64_t> owners;  ///< the workers for which the workers' tape is currently sized
+  std::set<std::string> traffic_names;                    ///< the SendOptions::name of each message so far
+  bool may_be_steered = false;  ///< an iteration of a dry run has read values, on which later ones may depend
+  std::array<std::shared_ptr<Tape>, 2> tapes;  ///< the server's tape, then the workers'
+  std::vector<int64_t> owners;                 ///< the workers for which the workers' tape is currently sized
   std::vector<Model> models;
   std::list<TensorBuffer> buffers;  ///< the memory of each Variable
   std::deque<int64_t> positions;    ///< the position of each data loader, in batches

@@ -1,5 +1,6 @@
 #pragma once
 
+#include <concepts>
 #include <cstdint>
 #include <cstdio>
 #include <functional>
@@ -66,6 +67,19 @@ struct ScatterOptions {
   std::vector<int64_t> shifts = {};
   Compression compression = {};  ///< applied to the images; the backward pass treats it as the identity
   ReduceOptions backward = {};   ///< how the backward pass sends and sums the gradients of the images
+  std::string name = "";         ///< counts the traffic of both directions; empty: as "batches" and "feedback"
+};
+
+/// Configures how World::gather(), broadcast(), mix() and average() send a value.
+struct SendOptions {
+  /// Names the traffic in plans, summaries and reports: 1 to 30 letters, digits, spaces, _ and -. A program can use 32
+  /// names.
+  std::string name = "values";
+  /// Compresses each sample [H, W, C] on its own. Only the compressed message travels, and every receiver gets the
+  /// decoded values, even the sender itself.
+  Compression compression = {};
+  /// Receives, in the sender's place, the value minus what arrives of it, for error feedback. It has no gradient.
+  Value* lost = nullptr;
 };
 
 /// Configures World::mix().
@@ -98,8 +112,8 @@ struct WorldOptions {
 /// World::register_buffer(). Copies refer to the same elements.
 class Variable {
  public:
-  /// Returns a copy of the elements, without gradient. In a Program, a worker that returns after a failure gets its own
-  /// elements back; in other algorithms, it starts with zeros.
+  /// Returns a copy of the elements, without gradient. A worker that returns after a failure gets its own elements
+  /// back.
   Value get() const;
   /// Replaces the elements. Throws Error(kUsage) if `value` has another shape or place.
   void set(const Value& value) const;
@@ -154,6 +168,9 @@ class World {
   Model server_model(std::shared_ptr<const Network> network, const ModelOptions& options = {});
   /// Returns a new model on each worker, like server_model(). Collective.
   Model worker_model(std::shared_ptr<const Network> network, const ModelOptions& options = {});
+  /// Returns a new model on the given `workers` only, for which the others need no memory. Use it within on() of some
+  /// of these workers. It is always their own: collectives on models, and ema_model(), throw Error(kUsage). Collective.
+  Model worker_model(std::shared_ptr<const Network> network, const ModelOptions& options, std::vector<int64_t> workers);
   /// Returns an exponential moving average of `model`, in evaluation mode. After each step of `model`, its weights
   /// become d * average + (1 - d) * model, where d warms up to `decay` as about (1 + iteration) / (10 + iteration).
   /// With batch norm or spectral norm, it needs Model::update_bn() before it is used. Collective.
@@ -183,6 +200,13 @@ class World {
   /// It can read the workers' earlier values. Values that it creates are valid only within the call or, for a single
   /// worker, within any on() of that worker. A positive `chunk` limits the workers per call, which saves memory.
   void on(std::vector<int64_t> workers, const std::function<void()>& body, int64_t chunk = 0);
+  /// Works like the overload above for a `body` that returns a value of the workers. Returns that value as a constant
+  /// on all workers, with zeros on those that have not run `body`.
+  template <class Body>
+  requires std::same_as<std::invoke_result_t<const Body&>, Value> Value on(std::vector<int64_t> workers,
+                                                                           const Body& body, int64_t chunk = 0) {
+    return collect(std::move(workers), body, chunk);
+  }
   /// Returns the random keys of the workers' draw number `draw` in this iteration. Pass the same keys to several calls
   /// to give them the same random numbers. Calls that get no keys use the draws 0, 1, 2, ... of each random stream.
   KeySource worker_keys(uint32_t draw = 0);
@@ -202,6 +226,18 @@ class World {
   Value gather(const Value& x, std::vector<bool>* accepted = nullptr);
   /// Sends all of the server's `x` to each worker. Its backward pass is the sum.
   Value broadcast(const Value& x);
+  /// Works like gather(x) for floats, with a named and perhaps compressed message. The backward pass treats the
+  /// compression as the identity.
+  Value gather(const Value& x, const SendOptions& options);
+  /// Works like broadcast(x) for floats, with a named and perhaps compressed message, like gather().
+  Value broadcast(const Value& x, const SendOptions& options);
+  /// Returns on worker i the sum over j of matrix[i][j] times the `x` of worker j, as in gossip. Each worker sends `x`
+  /// to those that need it. No gradient can pass. In a run with untrusted sites, a receiver leaves out what is not
+  /// finite. Throws Error(kUsage) unless `matrix` has a row for each worker.
+  Value mix(const Value& x, const Mixing& matrix, const SendOptions& options = {});
+  /// Returns on the server the mean of the workers' `x` [b, ...], like mix(). broadcast() returns it to the workers.
+  ///   weights [N], relative; empty for equal ones. A worker with the weight 0 sends nothing, and so loses all of `x`.
+  Value average(const Value& x, const std::vector<double>& weights = {}, const SendOptions& options = {});
   /// Sends the server's images and labels to `worker`, and returns that worker's copy, which has no gradient. Use the
   /// copy only inside on({worker}, ...).
   Samples send(int64_t worker, const Samples& x);
@@ -287,6 +323,7 @@ class World {
   const IterationRng& rng() const { return *rng_; }
   /// Returns the registry of everything that is checkpointed (engine/distributed/state_registry.h).
   StateRegistry& state() { return *state_; }
+  const StateRegistry& state() const { return *state_; }
   /// Returns the object that records the messages of collectives (engine/distributed/accounting.h).
   Accounting& accounting() { return *accounting_; }
   /// Returns the trace of computation and communication, which is the same on every rank (engine/sim/cost_trace.h).
@@ -331,6 +368,8 @@ class World {
 
  private:
   bool prints() const;
+  /// Implements the on() that returns a value.
+  Value collect(std::vector<int64_t> workers, const std::function<Value()>& body, int64_t chunk);
   /// Returns the backward pass of scatter() for one shift, times `scale`.
   Value reduce(Value feedback, int64_t shift, double scale, const ScatterOptions& options);
 

@@ -6,6 +6,9 @@
 #include <cmath>
 #include <ranges>
 
+#include "engine/distributed/accounting.h"
+#include "kernels/common/mixing.h"
+
 namespace agon {
 namespace {
 
@@ -39,6 +42,11 @@ ModelImpl& begin_collective(TrainingLoop& loop, const std::string& call, const M
   if (impl.tape.get() != &loop.tape(place))
     fail(ErrorCode::kUsage, "{} expected a {}_model() of this World, got the {}", call,
          place == Place::kServer ? "server" : "worker", impl.name());
+  if (!impl.holders.empty())
+    fail(ErrorCode::kUsage,
+         "{} expected a model of all workers, but the {} lives on some only; return its weights() from world.on(), and "
+         "send these as a value",
+         call, impl.name());
   loop.check_agreement(fmt::format("{} of the {} (model {})", call, impl.name(), impl.number));
   // Flush, so that the preceding operations form the same CUDA graph however the models are routed this time.
   if (loop.is_own) loop.world.device().flush();
@@ -51,17 +59,11 @@ BatchedModel& receiver(TrainingLoop& loop, const char* call, const Model& model,
   return model.batched();
 }
 
-/// Records that `model` is no worker's own any more, and neither are its moving averages.
-void share(TrainingLoop& loop, const Model& model) {
-  loop.own_state.share(model.batched());
-  for (const auto& [average, ema] : model.impl().averages) share(loop, average);
-}
-
 /// Notes that the workers send the weights of `model` to the `receiver`.
 void note_weights(TrainingLoop& loop, const Model& model, const char* receiver, bool with_optimizer_state = false) {
   loop.note_outgoing(fmt::format("the weights of the {}{}, to {}", model.impl().name(),
                                  with_optimizer_state ? " and its optimizer's state" : "", receiver));
-  share(loop, model);
+  loop.own_state.share(model.batched());
 }
 
 /// Returns the kind of traffic that a model counts as.
@@ -76,6 +78,66 @@ void note(Tape& tape, const Mixing& matrix) {
     for (const int64_t begin : rows->begin) tape.note(static_cast<double>(begin));
     for (size_t e = 0; e < rows->column.size(); ++e) tape.note(static_cast<double>(rows->column[e]) + rows->weight[e]);
   }
+}
+
+/// Returns the kind of traffic that a program calls `name`. Throws Error(kUsage) if it uses too many names.
+MessageKind kind_named(TrainingLoop& loop, const std::string& name) {
+  const MessageKind kind = MessageKind::named(name);
+  loop.traffic_names.insert(name);
+  if (loop.traffic_names.size() > MessageKind::kMaxNames)
+    fail(ErrorCode::kUsage,
+         "expected at most {} names of messages, got \"{}\" too; use the same names in each iteration",
+         MessageKind::kMaxNames, name);
+  return kind;
+}
+
+/// Checks that `x` is a value in `place` which all ranks send by the same `call`, and returns its kind of traffic.
+MessageKind begin_send(TrainingLoop& loop, const char* call, const Value& x, Place place, const SendOptions& options) {
+  checked_tape(call, {x}, &loop.tape(place));
+  const auto [codec, fraction] = options.compression;
+  if (!(fraction > 0 && fraction <= 1) || (fraction < 1 && codec != Compression::Kind::kTopK))
+    fail(ErrorCode::kUsage, "{} expected a fraction in (0, 1] with Compression::Kind::kTopK, and else none; got {}",
+         call, fraction);
+  loop.check_agreement(fmt::format("{} of {} as \"{}\" in {} bytes", call, shape_text(x), options.name,
+                                   options.compression.bytes(x.batch(), tensor_of(x).row_size())));
+  return kind_named(loop, options.name);
+}
+
+/// Returns what arrives of `x`, as a constant, and sets SendOptions::lost.
+Value decoded(const Value& x, const SendOptions& options) {
+  Tape& tape = *x.impl().tape;
+  const bool is_lossless = options.compression.kind == Compression::Kind::kNone;
+  const Value arriving = is_lossless ? x.detach() : tape.copy(x);
+  if (tape.math.replicas > 0) options.compression.round_trip(tape.math.device, tensor_of(arriving));
+  if (options.lost) *options.lost = x.detach() - arriving;
+  return arriving;
+}
+
+/// Returns `y`, which the collective `call` has computed from `x`, as a value through which no gradient may pass.
+Value without_gradient(const Value& y, const Value& x, const char* call) {
+  return y.impl().tape->record(
+      {y}, {.inputs = {x}, .obstacle = fmt::format("cannot backpropagate through {}; detach() its result", call)});
+}
+
+/// Returns the rows of `matrix`, with a term for each worker that keeps its own value.
+ops::Mix::Rows with_identity_rows(const Mixing& matrix) {
+  const ops::Mix::Rows& rows = matrix.rows();
+  ops::Mix::Rows full{.begin = {0}};
+  for (int64_t i = 0; i < matrix.workers(); ++i) {
+    full.column.insert(full.column.end(), rows.column.begin() + rows.begin[i], rows.column.begin() + rows.begin[i + 1]);
+    full.weight.insert(full.weight.end(), rows.weight.begin() + rows.begin[i], rows.weight.begin() + rows.begin[i + 1]);
+    if (rows.begin[i] == rows.begin[i + 1]) {
+      full.column.push_back(i);
+      full.weight.push_back(1);
+    }
+    full.begin.push_back(std::ssize(full.column));
+  }
+  return full;
+}
+
+void check_weights(const std::vector<double>& weights) {
+  if (!std::ranges::all_of(weights, [](double weight) { return weight >= 0 && std::isfinite(weight); }))
+    fail(ErrorCode::kUsage, "average() expected finite weights of at least 0, got [{}]", fmt::join(weights, ", "));
 }
 
 }  // namespace
@@ -114,7 +176,8 @@ std::vector<Samples> World::scatter(const Samples& x, const ScatterOptions& requ
     images.push_back(part.images);
     targets.push_back({.shift = shift, .to = batch_of(part)});
   }
-  collectives::scatter(*this, batch_of(x).as_replicas(k), targets, options.compression, x.labels.defined());
+  collectives::scatter(*this, batch_of(x).as_replicas(k), targets, options.compression, x.labels.defined(),
+                       options.name.empty() ? MessageKind::kBatches : kind_named(loop(), options.name));
   // The backward pass sends the gradients of each shift's images to the server, and sums them.
   const auto rule = [this, options](BackwardContext& context) {
     // Take over the pending scale factor, which reduce() applies at no cost, unless the backward pass is being
@@ -146,12 +209,12 @@ Value World::reduce(Value feedback, int64_t shift, double scale, const ScatterOp
   const int64_t k = options.batches;
   const Value sums = server.empty(k * sent.batch(), sent.shape());
   collectives::reduce(*this, tensor_of(sent), shift, static_cast<float>(scale), batch_of({sums}).as_replicas(k).x, k,
-                      backward);
+                      backward, options.name.empty() ? MessageKind::kFeedback : MessageKind::named(options.name));
   // A plain sum can be differentiated once more: its backward pass is scatter() again.
   const bool is_plain =
       !is_compressed && backward.weights.empty() && backward.aggregation.rule == Aggregation::Rule::kMean;
-  const auto rule = [this, k, shift](const BackwardContext& c) {
-    return std::vector{scatter(Samples{c.dy[0]}, {.batches = k, .shifts = {shift}}).front().images};
+  const auto rule = [this, k, shift, name = options.name](const BackwardContext& c) {
+    return std::vector{scatter(Samples{c.dy[0]}, {.batches = k, .shifts = {shift}, .name = name}).front().images};
   };
   return server.record(
       {sums},
@@ -175,6 +238,76 @@ Value World::gather(const Value& x, std::vector<bool>* accepted) {
   const std::vector<bool> is_valid = collectives::gather(*this, tensor_of(x), batch_of({y}).as_replicas(N).x);
   if (accepted) *accepted = is_valid;
   return server.record({y}, {{x}, [this](const BackwardContext& c) { return std::vector{scatter(c.dy[0])}; }});
+}
+
+Value World::gather(const Value& x, const SendOptions& options) {
+  const MessageKind kind = begin_send(loop(), "gather()", x, Place::kWorkers, options);
+  loop().note_outgoing(x, "the server");
+  const Value original = x;  // `x` may be SendOptions::lost itself.
+  if (options.lost) decoded(original, options);
+  const bool is_lossless = options.compression.kind == Compression::Kind::kNone;
+  const Value sent = is_lossless ? original : loop().tape(Place::kWorkers).copy(original);
+  const int64_t N = std::ssize(membership_.owners());
+  Tape& server = loop().tape(Place::kServer);
+  const Value y = empty_like(server, {original}, N * original.batch()).images;
+  collectives::gather(*this, tensor_of(sent), batch_of({y}).as_replicas(N).x, options.compression, kind);
+  const auto rule = [this, name = options.name](const BackwardContext& c) {
+    return std::vector{scatter(Samples{c.dy[0]}, {.name = name}).front().images};
+  };
+  return server.record({y}, {{original}, rule});
+}
+
+Value World::broadcast(const Value& x, const SendOptions& options) {
+  begin_send(loop(), "broadcast()", x, Place::kServer, options);
+  const Value y =
+      scatter(Samples{x}, {.batches = 1, .compression = options.compression, .name = options.name}).front().images;
+  if (options.lost) decoded(x, options);
+  return y;
+}
+
+Value World::mix(const Value& x, const Mixing& matrix, const SendOptions& options) {
+  Tape& workers = loop().tape(Place::kWorkers);
+  note(workers, matrix);
+  const MessageKind kind = begin_send(loop(), "mix()", x, Place::kWorkers, options);
+  const int64_t N = std::ssize(membership_.owners());
+  if (matrix.workers() != N)
+    fail(ErrorCode::kUsage,
+         "mix() expected a matrix for the {} workers that hold a model now, got one for {}; size it with "
+         "membership().owners()",
+         N, matrix.workers());
+  loop().note_outgoing(x, "other sites, by way of the server");
+  const Value original = x;  // `x` may be SendOptions::lost itself.
+  const Value arriving = decoded(original, options);
+  const Value y = workers.empty(sizes_of(original));
+  std::vector<int> ranks;
+  for (int64_t n = 0; n < N; ++n) ranks.push_back(membership_.owner_rank(n));
+  collectives::sum_rows(*this, {tensor_of(original), tensor_of(arriving), options.compression, options.name},
+                        with_identity_rows(matrix), ranks, tensor_of(y));
+  accounting_->record_mix(matrix, options.compression.bytes(y.batch(), y.shape().size()), kind, Route::kPeers);
+  return without_gradient(y, original, "mix()");
+}
+
+Value World::average(const Value& x, const std::vector<double>& weights, const SendOptions& options) {
+  check_weights(weights);
+  const int64_t N = std::ssize(membership_.owners());
+  const Mixing matrix = Mixing::average(N, weights, /*receives=*/std::vector(N, false));
+  note(loop().tape(Place::kWorkers), matrix);
+  const MessageKind kind = begin_send(loop(), "average()", x, Place::kWorkers, options);
+  loop().note_outgoing(x, "the server");
+  const Value original = x;  // `x` may be SendOptions::lost itself.
+  const Value arriving = decoded(original, options);
+  std::vector<int64_t> senders;
+  for (const int64_t n : matrix.mean().column) senders.push_back(membership_.owners()[n]);
+  if (options.lost && std::ssize(senders) < N) {
+    const Value sends = from_workers(
+        1, {}, [&](int64_t worker) { return std::vector{weights[membership_.owner_index(worker)] > 0 ? 1.f : 0.f}; });
+    *options.lost = original.detach() - sends * arriving;
+  }
+  const Value y = loop().tape(Place::kServer).empty(sizes_of(original));
+  collectives::sum_rows(*this, {tensor_of(original), tensor_of(arriving), options.compression, options.name},
+                        matrix.mean(), {Membership::server_rank()}, tensor_of(y));
+  accounting_->record_gather(senders, tensor_of(original), options.compression, kind);
+  return without_gradient(y, original, "average()");
 }
 
 Samples World::send(int64_t worker, const Samples& x) {
@@ -217,8 +350,7 @@ void World::mix(const Model& model, const Mixing& matrix, const MixOptions& opti
 }
 
 void World::average(const Model& model, const std::vector<double>& weights) {
-  if (!std::ranges::all_of(weights, [](double weight) { return weight >= 0 && std::isfinite(weight); }))
-    fail(ErrorCode::kUsage, "average() expected finite weights of at least 0, got [{}]", fmt::join(weights, ", "));
+  check_weights(weights);
   mix(model, Mixing::average(std::ssize(membership_.owners()), weights), {.route = Route::kServer});
 }
 
@@ -239,7 +371,7 @@ void World::all_reduce(const Model& model) {
     fail(ErrorCode::kUsage, "the {} has no gradients; call all_reduce() between backward(loss) and step()",
          impl.name());
   loop().note_outgoing(fmt::format("the gradients of the {}, to everybody", impl.name()));
-  share(loop(), model);
+  loop().own_state.share(impl.batched);
   collectives::all_reduce(*this, impl.batched);
 }
 

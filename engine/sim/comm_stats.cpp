@@ -1,34 +1,49 @@
 #include "engine/sim/comm_stats.h"
 
 #include <algorithm>
+#include <cctype>
 #include <nlohmann/json.hpp>
 
 #include "kernels/error.h"
 
 namespace agon {
 
-std::string name(MessageKind kind) {
-  switch (kind) {
-    case MessageKind::kBatches:
-      return "batches";
-    case MessageKind::kLabels:
-      return "labels";
-    case MessageKind::kFeedback:
-      return "feedback";
-    case MessageKind::kDiscriminators:
-      return "discriminators";
-    case MessageKind::kGenerators:
-      return "generators";
-    case MessageKind::kControl:
-      return "control";
-    case MessageKind::kGradients:
-      return "gradients";
-    case MessageKind::kStatistics:
-      return "statistics";
-    case MessageKind::kTeachers:
-      return "teachers";
+namespace {
+
+constexpr std::array kBuiltInKinds{MessageKind::kBatches,        MessageKind::kLabels,     MessageKind::kFeedback,
+                                   MessageKind::kDiscriminators, MessageKind::kGenerators, MessageKind::kControl,
+                                   MessageKind::kGradients,      MessageKind::kTeachers};
+
+bool is_name_of_traffic(std::string_view text) {
+  const auto is_plain = [](unsigned char c) { return std::isalnum(c) || c == ' ' || c == '_' || c == '-'; };
+  return !text.empty() && text.size() <= MessageKind::kMaxLength && std::ranges::all_of(text, is_plain);
+}
+
+}  // namespace
+
+MessageKind MessageKind::named(std::string_view name) {
+  if (!is_name_of_traffic(name))
+    fail(ErrorCode::kUsage,
+         "expected a name of 1 to {} letters, digits, spaces, _ and - for a message, got \"{:.100}\"", kMaxLength,
+         name);
+  for (const MessageKind& kind : kBuiltInKinds)
+    if (kind.name_.data() == name) return kind;
+  return {kNamed, name};
+}
+
+MessageKind MessageKind::from_json(const UntrustedJson& saved) {
+  if (saved.unchecked().is_string()) {
+    if (const std::string text = saved.text(kMaxLength); is_name_of_traffic(text)) return named(text);
+  } else {
+    const int64_t number = saved.integer(0, kTeachers.number_);
+    for (const MessageKind& kind : kBuiltInKinds)
+      if (kind.number_ == number) return kind;
   }
-  return "unknown";
+  saved.reject("a kind of message");
+}
+
+nlohmann::json MessageKind::to_json() const {
+  return number_ == kNamed ? nlohmann::json(name_.data()) : nlohmann::json(number_);
 }
 
 void CommStats::record(const Transfer& transfer) {
@@ -119,9 +134,10 @@ CommStats::Work CommStats::work(const std::string& network, int64_t participant)
 
 nlohmann::json CommStats::to_json() const {
   nlohmann::json json = nlohmann::json::object();
-  for (MessageKind kind : detail::kMessageKinds)
-    if (const Traffic traffic = total(kind); traffic.messages > 0)
-      json[name(kind)] = {{"bytes", traffic.bytes}, {"messages", traffic.messages}};
+  std::map<MessageKind, Traffic> totals;
+  for (const auto& [key, counters] : entries_) totals[key.first] += counters.sent;
+  for (const auto& [kind, traffic] : totals)
+    if (traffic.messages > 0) json[name(kind)] = {{"bytes", traffic.bytes}, {"messages", traffic.messages}};
   return json;
 }
 
@@ -129,14 +145,14 @@ nlohmann::json CommStats::entries_json() const {
   nlohmann::json messages = nlohmann::json::array();
   nlohmann::json work = nlohmann::json::array();
   for (const auto& [key, counters] : entries_)
-    messages.push_back({static_cast<int>(key.first), key.second, counters.sent.bytes, counters.sent.messages,
+    messages.push_back({key.first.to_json(), key.second, counters.sent.bytes, counters.sent.messages,
                         counters.received.bytes, counters.received.messages});
   for (const auto& [key, done] : work_) work.push_back({key.first, key.second, done.flops, done.steps});
   return {{"messages", messages}, {"work", work}, {"has_all_steps", has_all_steps_}};
 }
 
 void CommStats::restore(const UntrustedJson& entries, int64_t workers) {
-  constexpr int64_t kKinds = std::ssize(detail::kMessageKinds);
+  constexpr int64_t kKinds = kBuiltInKinds.size() + MessageKind::kMaxNames;
   constexpr int64_t kMaxNetworks = 64;
   // The sum of all counters must not overflow.
   const int64_t max = INT64_MAX / (4 * kKinds * (workers + 1));
@@ -147,7 +163,7 @@ void CommStats::restore(const UntrustedJson& entries, int64_t workers) {
     const std::vector<UntrustedJson> fields = entry.list(6);  // kind, participant, sent (2), received (2)
     const Counters counters{.sent = {.bytes = fields[2].integer(0, max), .messages = fields[3].integer(0, max)},
                             .received = {.bytes = fields[4].integer(0, max), .messages = fields[5].integer(0, max)}};
-    const auto kind = static_cast<MessageKind>(fields[0].integer(0, kKinds - 1));
+    const MessageKind kind = MessageKind::from_json(fields[0]);
     const int64_t participant = fields[1].integer(kServer, workers - 1);
     entries_[{kind, participant}] = counters;
   }

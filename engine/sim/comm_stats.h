@@ -1,10 +1,13 @@
 #pragma once
 
+#include <algorithm>
 #include <array>
+#include <compare>
 #include <cstdint>
 #include <map>
 #include <memory>
 #include <string>
+#include <string_view>
 #include <utility>
 #include <vector>
 
@@ -14,31 +17,48 @@
 
 namespace agon {
 
-/// Classifies messages by payload. The values are stored in checkpoints, so new kinds go at the end.
-enum class MessageKind {
-  kBatches,
-  kLabels,
-  kFeedback,
-  kDiscriminators,
-  kGenerators,
-  kControl,
-  kGradients,
-  kStatistics,  ///< unused; kept so that the values stored in checkpoints do not change
-  kTeachers
+/// Classifies messages by payload. A kind is one of the constants, or has a name that a program has chosen.
+class MessageKind {
+ public:
+  static const MessageKind kBatches, kLabels, kFeedback, kDiscriminators, kGenerators, kControl, kGradients, kTeachers;
+  /// Limits the length of a name.
+  static constexpr size_t kMaxLength = 30;
+  /// Limits the number of names that a program chooses.
+  static constexpr size_t kMaxNames = 32;
+
+  /// Returns the kind called `name`. Throws Error(kUsage) unless that has 1 to kMaxLength letters, digits, spaces, _
+  /// and -.
+  static MessageKind named(std::string_view name);
+  /// Parses the result of to_json(). Throws InvalidState.
+  static MessageKind from_json(const UntrustedJson& saved);
+  /// Returns the number of a constant, or else the name, for a checkpoint.
+  nlohmann::json to_json() const;
+  /// Returns the name used in reports: "batches", "labels", "feedback", ...
+  friend std::string name(MessageKind kind) { return kind.name_.data(); }
+
+  constexpr std::strong_ordering operator<=>(const MessageKind& other) const {
+    return number_ == kNamed && other.number_ == kNamed ? name_ <=> other.name_ : number_ <=> other.number_;
+  }
+  constexpr bool operator==(const MessageKind& other) const { return *this <=> other == 0; }
+
+ private:
+  static constexpr int8_t kNamed = INT8_MAX;
+  constexpr MessageKind(int8_t number, std::string_view name) : number_(number) {
+    std::copy(name.begin(), name.end(), name_.begin());
+  }
+
+  int8_t number_;  // stored in checkpoints
+  std::array<char, kMaxLength + 1> name_ = {};
 };
 
-namespace detail {
-
-/// Lists every MessageKind.
-inline constexpr std::array kMessageKinds = {
-    MessageKind::kBatches,        MessageKind::kLabels,     MessageKind::kFeedback,
-    MessageKind::kDiscriminators, MessageKind::kGenerators, MessageKind::kControl,
-    MessageKind::kGradients,      MessageKind::kStatistics, MessageKind::kTeachers};
-
-}  // namespace detail
-
-/// Returns the name used in reports: "batches", "labels", "feedback", ...
-std::string name(MessageKind kind);
+inline constexpr MessageKind MessageKind::kBatches{0, "batches"};
+inline constexpr MessageKind MessageKind::kLabels{1, "labels"};
+inline constexpr MessageKind MessageKind::kFeedback{2, "feedback"};
+inline constexpr MessageKind MessageKind::kDiscriminators{3, "discriminators"};
+inline constexpr MessageKind MessageKind::kGenerators{4, "generators"};
+inline constexpr MessageKind MessageKind::kControl{5, "control"};
+inline constexpr MessageKind MessageKind::kGradients{6, "gradients"};
+inline constexpr MessageKind MessageKind::kTeachers{8, "teachers"};
 
 /// Identifies the server wherever a participant is expected. Workers are 0 .. N - 1.
 constexpr int64_t kServer = -1;

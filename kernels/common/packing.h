@@ -45,7 +45,9 @@ AGON_DEVICE_INLINE void unpack(ops::Compress::Codec codec, const std::byte* row,
     x[i] = static_cast<float>(load<int8_t>(row + 4 + i)) * load<float>(row);
   } else if (codec == ops::Compress::Codec::kTopK) {
     const int64_t index = load<uint32_t>(row + 8 * i);
-    x[index < cols ? index : cols - 1] = load<float>(row + 8 * i + 4);  // the sender is untrusted
+    // The sender is untrusted. An index outside the row becomes a NaN, for which screening drops the message.
+    x[index < cols ? index : cols - 1] =
+        index < cols ? load<float>(row + 8 * i + 4) : std::bit_cast<float>(0x7fc00000u);
   } else {
     x[i] = std::bit_cast<float>(uint32_t{load<uint16_t>(row + 2 * i)} << 16);
   }
