@@ -31,22 +31,21 @@ set(AGON_LINALG_SOURCES
     algorithms/linalg/linalg.cpp)
 
 set(AGON_CORE_SOURCES
-    algorithms/core/algorithm.cpp
-    algorithms/core/architectures.cpp
     algorithms/core/context.cpp
     algorithms/core/data_shape.cpp
     algorithms/core/faults.cpp
-    algorithms/core/gan_config.cpp
     algorithms/core/options.cpp
     algorithms/core/plugins.cpp
-    algorithms/core/program.cpp
-    algorithms/core/r3gan.cpp
     algorithms/core/rights.cpp
     algorithms/core/run_schedule.cpp
     algorithms/core/shard_setup.cpp
-    algorithms/core/teacher_trainer.cpp
     algorithms/gan/aggregation.cpp
+    algorithms/gan/algorithm.cpp
+    algorithms/gan/architectures.cpp
     algorithms/gan/gan.cpp
+    algorithms/gan/gan_config.cpp
+    algorithms/gan/r3gan.cpp
+    algorithms/gan/teacher_trainer.cpp
     algorithms/generator/generator.cpp
     algorithms/generator/generator_file.cpp
     algorithms/generator/generator_spec.cpp
@@ -57,7 +56,8 @@ set(AGON_CORE_SOURCES
     algorithms/objectives/adversarial.cpp
     algorithms/objectives/l1.cpp
     algorithms/objectives/objective.cpp
-    algorithms/objectives/penalties.cpp)
+    algorithms/objectives/penalties.cpp
+    algorithms/train/program.cpp)
 
 set(AGON_METRICS_SOURCES
     algorithms/metrics/classifier.cpp
@@ -72,52 +72,37 @@ set(AGON_METRICS_SOURCES
     algorithms/metrics/scores.cpp)
 
 set(AGON_TRAIN_SOURCES
-    algorithms/checkpoint/code_history.cpp
-    algorithms/checkpoint/fingerprint.cpp
-    algorithms/checkpoint/pretrained.cpp
-    algorithms/checkpoint/run_files.cpp
-    algorithms/checkpoint/state_dict.cpp
-    algorithms/conformance/conformance.cpp
-    algorithms/conformance/worker_data.cpp
-    algorithms/plan/coverage.cpp
-    algorithms/plan/plan.cpp
-    algorithms/presets/complete_settings.cpp
-    algorithms/presets/presets.cpp
-    algorithms/presets/resolve_settings.cpp
-    algorithms/presets/upgrade_config.cpp
+    algorithms/gan/pretrained.cpp
+    algorithms/gan/state_dict.cpp
+    algorithms/settings/complete_settings.cpp
+    algorithms/settings/presets.cpp
+    algorithms/settings/resolve_settings.cpp
+    algorithms/settings/upgrade_config.cpp
     algorithms/train/checkpointer.cpp
     algorithms/train/choose_settings.cpp
+    algorithms/train/code_history.cpp
+    algorithms/train/conformance.cpp
+    algorithms/train/coverage.cpp
     algorithms/train/deadline.cpp
+    algorithms/train/fingerprint.cpp
     algorithms/train/membership_manager.cpp
     algorithms/train/output_generator.cpp
     algorithms/train/participation.cpp
+    algorithms/train/plan.cpp
     algorithms/train/progress_logger.cpp
     algorithms/train/provenance.cpp
     algorithms/train/run_evaluator.cpp
+    algorithms/train/run_files.cpp
     algorithms/train/run_folder.cpp
     algorithms/train/run_outputs.cpp
     algorithms/train/sample_writer.cpp
     algorithms/train/speed.cpp
     algorithms/train/summary.cpp
-    algorithms/train/trainer.cpp)
+    algorithms/train/trainer.cpp
+    algorithms/train/worker_data.cpp)
 
 set(AGON_AUTO_SOURCES
-    algorithms/auto/auto_config.cpp
-    algorithms/auto/auto_networks.cpp
-    algorithms/auto/recipes.cpp
-    algorithms/auto/time_budget.cpp)
-
-set(AGON_AUDIT_SOURCES
-    algorithms/audit/audit.cpp
-    algorithms/audit/audit_json.cpp
-    algorithms/audit/copy_search.cpp
-    algorithms/audit/covered_search.cpp
-    algorithms/audit/downscale.cpp
-    algorithms/audit/feature_search.cpp
-    algorithms/audit/membership_inference.cpp
-    algorithms/audit/memorization.cpp
-    algorithms/audit/nearest_neighbors.cpp
-    algorithms/audit/predictor.cpp
-    algorithms/audit/probe.cpp
-    algorithms/audit/roc.cpp
-    algorithms/audit/utility.cpp)
+    algorithms/settings/auto/auto_config.cpp
+    algorithms/settings/auto/auto_networks.cpp
+    algorithms/settings/auto/recipes.cpp
+    algorithms/settings/auto/time_budget.cpp)

@@ -1,6 +1,6 @@
 find_package(benchmark REQUIRED)
 
-add_executable(agon_cli agon/main.cpp)
+add_executable(agon_cli cli/main.cpp)
 set_target_properties(agon_cli PROPERTIES OUTPUT_NAME agon)
 target_link_libraries(agon_cli PRIVATE agon)
 if(AGON_PYTHON)

@@ -1,37 +1,52 @@
 # Lists the sources of tools/. The top-level CMakeLists.txt makes libraries of them.
 
 set(AGON_SITES_SOURCES
-    tools/app/sites/audit_log.cpp
-    tools/app/sites/confirm_names.cpp
-    tools/app/sites/join.cpp
-    tools/app/sites/registration.cpp
-    tools/app/sites/serve.cpp
-    tools/app/sites/shared_settings.cpp
-    tools/app/sites/site_policy.cpp)
+    tools/sites/audit_log.cpp
+    tools/sites/confirm_names.cpp
+    tools/sites/join.cpp
+    tools/sites/registration.cpp
+    tools/sites/serve.cpp
+    tools/sites/shared_settings.cpp
+    tools/sites/site_policy.cpp)
+
+set(AGON_AUDIT_SOURCES
+    tools/audit/audit.cpp
+    tools/audit/audit_json.cpp
+    tools/audit/copy_search.cpp
+    tools/audit/covered_search.cpp
+    tools/audit/downscale.cpp
+    tools/audit/feature_search.cpp
+    tools/audit/membership_inference.cpp
+    tools/audit/memorization.cpp
+    tools/audit/nearest_neighbors.cpp
+    tools/audit/predictor.cpp
+    tools/audit/probe.cpp
+    tools/audit/roc.cpp
+    tools/audit/utility.cpp)
 
 set(AGON_RELEASE_SOURCES
-    tools/app/release/audit.cpp
-    tools/app/release/audit_data.cpp
-    tools/app/release/audit_run.cpp
-    tools/app/release/clearance.cpp
-    tools/app/release/export_onnx.cpp
-    tools/app/release/model_card.cpp
-    tools/app/release/model_folder.cpp
-    tools/app/release/release.cpp
-    tools/app/release/verdicts.cpp)
+    tools/audit/release/audit.cpp
+    tools/audit/release/audit_data.cpp
+    tools/audit/release/audit_run.cpp
+    tools/audit/release/clearance.cpp
+    tools/audit/release/export_onnx.cpp
+    tools/audit/release/model_card.cpp
+    tools/audit/release/model_folder.cpp
+    tools/audit/release/release.cpp
+    tools/audit/release/verdicts.cpp)
 
 set(AGON_REPORT_SOURCES
-    tools/app/status/sites.cpp
-    tools/app/status/status.cpp
-    tools/app/status/status_monitor.cpp
-    tools/report/chart.cpp
-    tools/report/dashboard.cpp
-    tools/report/html.cpp
-    tools/report/record.cpp
-    tools/report/report_page.cpp)
+    tools/reports/chart.cpp
+    tools/reports/dashboard.cpp
+    tools/reports/html.cpp
+    tools/reports/record.cpp
+    tools/reports/report_page.cpp
+    tools/reports/status/sites.cpp
+    tools/reports/status/status.cpp
+    tools/reports/status/status_monitor.cpp)
 if(AGON_AUDIT)
   list(APPEND AGON_REPORT_SOURCES
-       tools/report/audit/audit_page.cpp)
+       tools/audit/audit_page.cpp)
 endif()
 
 set(AGON_APP_SOURCES
@@ -40,50 +55,50 @@ set(AGON_APP_SOURCES
     tools/app/errors.cpp
     tools/app/format.cpp
     tools/app/outputs.cpp
-    tools/app/sample/conditions.cpp
-    tools/app/sample/evaluate.cpp
-    tools/app/sample/latents.cpp
-    tools/app/sample/sample.cpp
-    tools/app/sample/sample_output.cpp
-    tools/app/sample/samples.cpp
     tools/app/sample_files.cpp
+    tools/app/samples.cpp
     tools/app/shared_text.cpp
     tools/app/sources.cpp
     tools/app/train/progress.cpp
-    tools/app/train/train.cpp)
+    tools/app/train/train.cpp
+    tools/sample/conditions.cpp
+    tools/sample/evaluate.cpp
+    tools/sample/latents.cpp
+    tools/sample/sample.cpp
+    tools/sample/sample_output.cpp)
 
 set(AGON_COMMAND_SOURCES
-    tools/agon/commands/check.cpp
-    tools/agon/commands/command_line.cpp
-    tools/agon/commands/data.cpp
-    tools/agon/commands/extractor.cpp
-    tools/agon/commands/generators.cpp
-    tools/agon/commands/info.cpp
-    tools/agon/commands/launch.cpp
-    tools/agon/commands/layers.cpp
-    tools/agon/commands/options.cpp
-    tools/agon/commands/plan.cpp
-    tools/agon/commands/presets.cpp
-    tools/agon/commands/process.cpp
-    tools/agon/commands/terminal.cpp
-    tools/agon/commands/train.cpp)
+    tools/cli/check.cpp
+    tools/cli/command_line.cpp
+    tools/cli/data.cpp
+    tools/cli/extractor.cpp
+    tools/cli/info.cpp
+    tools/cli/launch.cpp
+    tools/cli/layers.cpp
+    tools/cli/options.cpp
+    tools/cli/plan.cpp
+    tools/cli/presets.cpp
+    tools/cli/process.cpp
+    tools/cli/terminal.cpp
+    tools/cli/train.cpp
+    tools/sample/commands/generators.cpp)
 if(AGON_AUDIT)
   list(APPEND AGON_COMMAND_SOURCES
-       tools/agon/release/audit.cpp
-       tools/agon/release/export.cpp)
+       tools/audit/commands/audit.cpp
+       tools/audit/commands/export.cpp)
 endif()
 if(AGON_REPORTS)
   list(APPEND AGON_COMMAND_SOURCES
-       tools/agon/reports/compare.cpp
-       tools/agon/reports/reference.cpp
-       tools/agon/reports/report.cpp
-       tools/agon/reports/status.cpp
-       tools/agon/reports/sweep.cpp
-       tools/agon/reports/sweep_file.cpp
-       tools/agon/reports/sweep_results.cpp)
+       tools/reports/commands/compare.cpp
+       tools/reports/commands/reference.cpp
+       tools/reports/commands/report.cpp
+       tools/reports/commands/status.cpp
+       tools/reports/commands/sweep.cpp
+       tools/reports/commands/sweep_file.cpp
+       tools/reports/commands/sweep_results.cpp)
 endif()
 if(AGON_SITES)
   list(APPEND AGON_COMMAND_SOURCES
-       tools/agon/sites/certificates.cpp
-       tools/agon/sites/serve_and_join.cpp)
+       tools/sites/commands/certificates.cpp
+       tools/sites/commands/serve_and_join.cpp)
 endif()

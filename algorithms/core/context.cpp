@@ -6,10 +6,10 @@
 #include <utility>
 
 #include "algorithms/core/algorithm.h"
-#include "algorithms/core/make_gan_config.h"
 #include "algorithms/core/options.h"
 #include "algorithms/core/registry.h"
 #include "algorithms/core/shard_setup.h"
+#include "algorithms/gan/make_gan_config.h"
 #include "datasets/sites.h"
 #include "engine/comm/transport.h"
 #include "engine/distributed/collectives.h"

@@ -1,6 +1,6 @@
 #include "algorithms/core/options.h"
 
-#include "algorithms/core/architectures.h"
+#include "algorithms/gan/architectures.h"
 #include "datasets/convert/convert.h"
 #include "engine/nn/graph/layer_list.h"
 #include "engine/nn/graph/network.h"

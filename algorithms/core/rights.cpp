@@ -4,9 +4,9 @@
 #include <nlohmann/json.hpp>
 
 #include "algorithms/core/gan_config.h"
-#include "algorithms/core/make_gan_config.h"
 #include "algorithms/core/options.h"
 #include "algorithms/core/plugins.h"
+#include "algorithms/gan/make_gan_config.h"
 #include "engine/nn/graph/layer_list.h"
 #include "engine/nn/graph/model_hub.h"
 #include "engine/text.h"

@@ -4,7 +4,7 @@
 #include <nlohmann/json.hpp>
 #include <vector>
 
-#include "algorithms/checkpoint/fingerprint.h"
+#include "algorithms/train/fingerprint.h"
 #include "engine/checkpoint/own_state_files.h"
 #include "engine/comm/communicator.h"
 #include "kernels/error.h"

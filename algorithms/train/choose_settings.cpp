@@ -3,7 +3,7 @@
 #include <nlohmann/json.hpp>
 
 #include "algorithms/core/options.h"
-#include "algorithms/plan/plan.h"
+#include "algorithms/train/plan.h"
 #include "kernels/device.h"
 #include "kernels/runtime/log.h"
 

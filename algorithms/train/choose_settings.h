@@ -1,7 +1,7 @@
 // The step of a run in which `auto` gets its values.
 #pragma once
 
-#include "algorithms/presets/complete_settings.h"
+#include "algorithms/settings/complete_settings.h"
 
 namespace agon {
 

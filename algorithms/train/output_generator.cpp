@@ -3,7 +3,7 @@
 #include <algorithm>
 #include <utility>
 
-#include "algorithms/core/make_gan_config.h"
+#include "algorithms/gan/make_gan_config.h"
 #include "algorithms/train/participation.h"
 #include "algorithms/train/provenance.h"
 #include "datasets/float_samples.h"

@@ -3,8 +3,8 @@
 #include <bit>
 #include <nlohmann/json.hpp>
 
-#include "algorithms/core/make_gan_config.h"
 #include "algorithms/core/registry.h"
+#include "algorithms/gan/make_gan_config.h"
 #include "algorithms/metrics/diagnosis.h"
 #include "algorithms/metrics/evaluation.h"
 #include "datasets/sites.h"

@@ -12,11 +12,11 @@
 #include <sstream>
 #include <system_error>
 
-#include "algorithms/checkpoint/code_history.h"
-#include "algorithms/checkpoint/run_files.h"
 #include "algorithms/core/context.h"
 #include "algorithms/core/plugins.h"
 #include "algorithms/generator/teacher.h"
+#include "algorithms/train/code_history.h"
+#include "algorithms/train/run_files.h"
 #include "datasets/image/scatter_plot.h"
 #include "datasets/sites.h"
 #include "engine/checkpoint/checkpoint_files.h"

@@ -3,9 +3,9 @@
 #include <cmath>
 #include <nlohmann/json.hpp>
 
-#include "algorithms/checkpoint/pretrained.h"
 #include "algorithms/core/options.h"
-#include "algorithms/plan/plan.h"
+#include "algorithms/gan/pretrained.h"
+#include "algorithms/train/plan.h"
 #include "algorithms/train/run_evaluator.h"
 #include "algorithms/train/sample_writer.h"
 #include "datasets/sites.h"

@@ -5,11 +5,11 @@
 #include <fmt/format.h>
 #include <nlohmann/json.hpp>
 
-#include "algorithms/checkpoint/run_files.h"
 #include "algorithms/core/options.h"
 #include "algorithms/core/plugins.h"
 #include "algorithms/generator/teacher.h"
-#include "algorithms/plan/plan.h"
+#include "algorithms/train/plan.h"
+#include "algorithms/train/run_files.h"
 #include "engine/comm/transport.h"
 #include "engine/io/folder.h"
 #include "engine/io/formats.h"

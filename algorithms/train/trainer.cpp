@@ -7,12 +7,12 @@
 #include <utility>
 #include <vector>
 
-#include "algorithms/checkpoint/fingerprint.h"
 #include "algorithms/core/options.h"
 #include "algorithms/core/registry.h"
 #include "algorithms/train/checkpointer.h"
 #include "algorithms/train/choose_settings.h"
 #include "algorithms/train/deadline.h"
+#include "algorithms/train/fingerprint.h"
 #include "algorithms/train/membership_manager.h"
 #include "algorithms/train/participation.h"
 #include "algorithms/train/progress_logger.h"

@@ -19,7 +19,7 @@ namespace {
 
 using nlohmann::json;
 
-/// Returns true for the top-level keys that describe a settings file itself (see algorithms/presets/presets.h).
+/// Returns true for the top-level keys that describe a settings file itself (see algorithms/settings/presets.h).
 bool is_preset_note(std::string_view key) { return key == "about" || key == "extends"; }
 
 /// Formats a value as TOML, with one item per line if it is a long list.

@@ -28,7 +28,7 @@ constexpr KnownFormat kKnownFormats[] = {
     {FileKind::kExtractor, "agon feature extractor", 1, 1},
     {FileKind::kCheckpoint, "agon checkpoint", 2, 2},
     {FileKind::kCheckpointPart, "agon checkpoint part", 2, 2},
-    {FileKind::kConfig, "agon config", 1, 1},  // see algorithms/presets/upgrade_config.cpp
+    {FileKind::kConfig, "agon config", 1, 1},  // see algorithms/settings/upgrade_config.cpp
     {FileKind::kRunSummary, "agon run summary", 1, 1},
     {FileKind::kStatus, "agon status", 1, 1},
     {FileKind::kVerdict, "agon verdict", 1, 1},

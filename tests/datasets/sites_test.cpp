@@ -8,8 +8,8 @@
 #include "engine/distributed/batch.h"
 #include "engine/text.h"
 #include "tests/support/training.h"
-#include "tools/app/sites/registration.h"
-#include "tools/app/sites/shared_settings.h"
+#include "tools/sites/registration.h"
+#include "tools/sites/shared_settings.h"
 
 namespace agon::training {
 namespace sites_test {

@@ -34,7 +34,7 @@ ITERATIONS = 4
 PAGES_BESIDE_CODE = ("README.md", "kernels/cpu/README.md", "tools/examples/stylegan2.md")
 # The presets, the guides and the experiments. The reference does not count, because it lists everything.
 USERS_OF_OPTIONS = """
-    algorithms/presets/**/*.toml algorithms/auto/auto_*.cpp algorithms/auto/recipes.cpp tools/examples/**/*
+    algorithms/presets/**/*.toml algorithms/settings/auto/auto_*.cpp algorithms/settings/auto/recipes.cpp tools/examples/**/*
     README.md docs/tutorial.md docs/*.ipynb docs/how-to/*.md docs/concepts/*.md docs/results/*.md
     algorithms/experiments/**/*.toml tools/experiments/*.py tools/experiments/reports/*.md
     tools/device-check tools/dev/lib/device-check/* tools/deploy/*""".split()

@@ -2,8 +2,8 @@
 // Without AGON_TEST_DEVICE it runs on the emulated GPU, with small images.
 #include "algorithms/core/registry.h"
 #include "algorithms/metrics/extractor.h"
-#include "algorithms/presets/complete_settings.h"
-#include "algorithms/presets/presets.h"
+#include "algorithms/settings/complete_settings.h"
+#include "algorithms/settings/presets.h"
 #include "engine/nn/graph/executor.h"
 #include "engine/nn/graph/model_hub.h"
 #include "engine/nn/graph/self_check.h"

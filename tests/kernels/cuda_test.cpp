@@ -8,8 +8,8 @@
 #include <fstream>
 
 #include "algorithms/core/registry.h"
-#include "algorithms/presets/complete_settings.h"
-#include "algorithms/presets/presets.h"
+#include "algorithms/settings/complete_settings.h"
+#include "algorithms/settings/presets.h"
 #include "datasets/data_loader.h"
 #include "engine/distributed/batch.h"
 #include "kernels/cuda/mixing_plan.h"

@@ -4,10 +4,10 @@
 
 #include <set>
 
-#include "algorithms/auto/auto_config.h"
 #include "algorithms/core/registry.h"
 #include "algorithms/metrics/extractor.h"
-#include "algorithms/presets/presets.h"
+#include "algorithms/settings/auto/auto_config.h"
+#include "algorithms/settings/presets.h"
 #include "engine/comm/threads.h"
 #include "engine/nn/graph/model_hub.h"
 #include "kernels/runtime/counting_device.h"

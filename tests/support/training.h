@@ -8,8 +8,8 @@
 #include <string>
 #include <vector>
 
-#include "algorithms/conformance/conformance.h"
-#include "algorithms/plan/plan.h"
+#include "algorithms/train/conformance.h"
+#include "algorithms/train/plan.h"
 #include "algorithms/train/trainer.h"
 #include "datasets/synthetic/synthetic.h"
 #include "engine/nn/graph/batched_model.h"

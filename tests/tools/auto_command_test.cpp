@@ -1,5 +1,5 @@
 // Tests `agon train`, `plan` and `serve` without a preset, end to end.
-#include "algorithms/presets/complete_settings.h"
+#include "algorithms/settings/complete_settings.h"
 #include "tests/support/command_line.h"
 #include "tests/support/refused.h"
 #include "tools/app/sources.h"

@@ -12,11 +12,11 @@
 
 #include "algorithms/core/context.h"
 #include "algorithms/core/data_shape.h"
-#include "algorithms/core/make_gan_config.h"
 #include "algorithms/core/options.h"
+#include "algorithms/gan/make_gan_config.h"
 #include "algorithms/generator/generator.h"
-#include "algorithms/presets/presets.h"
 #include "algorithms/presets/resolve_settings.h"
+#include "algorithms/settings/presets.h"
 #include "datasets/io/npz.h"
 #include "engine/autograd/inference.h"
 #include "engine/config/toml.h"

@@ -4,7 +4,7 @@
 #include "algorithms/presets/resolve_settings.h"
 #include "engine/checkpoint/checkpoint_files.h"
 #include "tests/support/command_line.h"
-#include "tools/app/sites/shared_settings.h"
+#include "tools/sites/shared_settings.h"
 
 namespace agon::command_line {
 namespace join_test {

@@ -2,7 +2,7 @@
 #include "algorithms/core/algorithm.h"
 #include "algorithms/core/plugins.h"
 #include "tests/support/command_line.h"
-#include "tools/app/sites/shared_settings.h"
+#include "tools/sites/shared_settings.h"
 
 namespace agon::command_line {
 namespace plugin_test {

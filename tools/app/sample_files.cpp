@@ -3,7 +3,7 @@
 #include <filesystem>
 #include <fstream>
 
-#include "algorithms/checkpoint/run_files.h"
+#include "algorithms/train/run_files.h"
 #include "algorithms/train/run_folder.h"
 #include "datasets/io/npz.h"
 #include "engine/io/files.h"
@@ -11,7 +11,7 @@
 #include "engine/io/safetensors.h"
 #include "engine/text.h"
 #include "tools/app/format.h"
-#include "tools/app/sample/samples.h"
+#include "tools/app/samples.h"
 
 namespace agon::app {
 namespace {

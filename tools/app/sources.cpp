@@ -6,13 +6,13 @@
 #include <nlohmann/json.hpp>
 #include <set>
 
-#include "algorithms/checkpoint/run_files.h"
 #include "algorithms/core/algorithm.h"
 #include "algorithms/core/options.h"
 #include "algorithms/core/registry.h"
 #include "algorithms/core/rights.h"
-#include "algorithms/presets/presets.h"
-#include "algorithms/presets/upgrade_config.h"
+#include "algorithms/settings/presets.h"
+#include "algorithms/settings/upgrade_config.h"
+#include "algorithms/train/run_files.h"
 #include "algorithms/train/run_folder.h"
 #include "datasets/name_list.h"
 #include "datasets/sites.h"

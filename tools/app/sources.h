@@ -7,7 +7,7 @@
 #include <vector>
 
 #include "algorithms/generator/generator.h"
-#include "algorithms/plan/plan.h"
+#include "algorithms/train/plan.h"
 #include "algorithms/train/trainer.h"
 #include "datasets/convert/convert.h"
 #include "datasets/dataset.h"

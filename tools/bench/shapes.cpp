@@ -4,9 +4,9 @@
 #include <nlohmann/json.hpp>
 
 #include "algorithms/core/context.h"
-#include "algorithms/core/make_gan_config.h"
 #include "algorithms/core/options.h"
-#include "algorithms/presets/complete_settings.h"
+#include "algorithms/gan/make_gan_config.h"
+#include "algorithms/settings/complete_settings.h"
 #include "algorithms/train/trainer.h"
 #include "engine/nn/graph/node.h"
 #include "kernels/runtime/log.h"

@@ -5,9 +5,9 @@
 #include <filesystem>
 #include <fstream>
 
-#include "algorithms/core/make_gan_config.h"
-#include "algorithms/plan/plan.h"
+#include "algorithms/gan/make_gan_config.h"
 #include "algorithms/presets/resolve_settings.h"
+#include "algorithms/train/plan.h"
 #include "algorithms/train/trainer.h"
 #include "engine/checkpoint/checkpoint_files.h"
 #include "engine/comm/threads.h"

@@ -4,8 +4,8 @@
 #include <regex>
 
 #include "algorithms/core/plugins.h"
-#include "algorithms/core/r3gan.h"
 #include "algorithms/gan/gan.h"
+#include "algorithms/gan/r3gan.h"
 #include "algorithms/presets/resolve_settings.h"
 #include "engine/config/toml.h"
 #include "engine/io/files.h"

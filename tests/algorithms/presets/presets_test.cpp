@@ -1,5 +1,5 @@
 // Tests of the built-in presets: their settings, their composition from parts, and `extends`.
-#include "algorithms/presets/presets.h"
+#include "algorithms/settings/presets.h"
 
 #include <gtest/gtest.h>
 
@@ -13,8 +13,8 @@
 #include "algorithms/federated/scheduling.h"
 #include "algorithms/multi_discriminator/feedback.h"
 #include "algorithms/multi_discriminator/swaps.h"
-#include "algorithms/plan/plan.h"
-#include "algorithms/presets/preset_files.h"
+#include "algorithms/settings/preset_files.h"
+#include "algorithms/train/plan.h"
 #include "algorithms/train/trainer.h"
 #include "tests/support/folders.h"
 #include "tests/support/refused.h"

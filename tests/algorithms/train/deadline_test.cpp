@@ -5,7 +5,7 @@
 
 #include <thread>
 
-#include "algorithms/plan/plan.h"
+#include "algorithms/train/plan.h"
 #include "engine/comm/threads.h"
 #include "tests/support/training.h"
 

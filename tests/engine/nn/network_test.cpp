@@ -6,13 +6,13 @@
 #include <cmath>
 #include <nlohmann/json.hpp>
 
-#include "algorithms/conformance/conformance.h"
-#include "algorithms/core/architectures.h"
 #include "algorithms/core/context.h"
 #include "algorithms/core/data_shape.h"
-#include "algorithms/core/make_gan_config.h"
 #include "algorithms/core/options.h"
+#include "algorithms/gan/architectures.h"
+#include "algorithms/gan/make_gan_config.h"
 #include "algorithms/presets/resolve_settings.h"
+#include "algorithms/train/conformance.h"
 #include "engine/config/toml.h"
 #include "engine/nn/graph/batched_model.h"
 #include "engine/nn/graph/layer_list.h"

@@ -7,7 +7,7 @@
 
 #include "algorithms/core/context.h"
 #include "algorithms/core/options.h"
-#include "algorithms/plan/plan.h"
+#include "algorithms/train/plan.h"
 #include "datasets/commands.h"
 #include "engine/comm/transport.h"
 #include "tools/app/format.h"

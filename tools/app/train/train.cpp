@@ -8,17 +8,17 @@
 #include <set>
 #include <utility>
 
-#include "algorithms/checkpoint/run_files.h"
 #include "algorithms/core/algorithm.h"
 #include "algorithms/core/options.h"
 #include "algorithms/core/registry.h"
-#include "algorithms/plan/coverage.h"
-#include "algorithms/plan/plan.h"
-#include "algorithms/presets/complete_settings.h"
-#include "algorithms/presets/presets.h"
-#include "algorithms/presets/upgrade_config.h"
+#include "algorithms/settings/complete_settings.h"
+#include "algorithms/settings/presets.h"
+#include "algorithms/settings/upgrade_config.h"
 #include "algorithms/train/choose_settings.h"
+#include "algorithms/train/coverage.h"
 #include "algorithms/train/membership_manager.h"
+#include "algorithms/train/plan.h"
+#include "algorithms/train/run_files.h"
 #include "datasets/convert/convert.h"
 #include "engine/checkpoint/checkpoint_files.h"
 #include "engine/comm/communicator.h"

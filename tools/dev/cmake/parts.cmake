@@ -18,7 +18,7 @@ function(agon_part name description)
   endif()
 endfunction()
 
-agon_part(AUTO "automatic settings" FOLDERS algorithms/auto)
+agon_part(AUTO "automatic settings" FOLDERS algorithms/settings/auto)
 agon_part(IMPORT "further data formats, tables and masks"
           FOLDERS datasets/convert/register_import datasets/convert/list/label_tables datasets/convert/decode/arrays
                   datasets/convert/decode/masks datasets/convert/formats/array_files datasets/convert/formats/npy_folder
@@ -27,9 +27,8 @@ agon_part(IMPORT "further data formats, tables and masks"
                   datasets/convert/codecs/bmp datasets/convert/codecs/gif datasets/convert/codecs/pnm
                   datasets/convert/codecs/stb)
 agon_part(PRETRAINED "pretrained models" FOLDERS engine/pretrained)
-agon_part(REPORTS "reports, sweeps and monitoring" FOLDERS tools/app/status tools/report tools/agon/reports)
-agon_part(SITES "runs over sites, and gRPC" FOLDERS engine/comm/grpc engine/comm/tls tools/app/sites tools/agon/sites NEEDS REPORTS)
-agon_part(AUDIT "audit, release and export"
-          FOLDERS algorithms/audit tools/app/release tools/report/audit tools/agon/release NEEDS IMPORT PRETRAINED REPORTS)
+agon_part(REPORTS "reports, sweeps and monitoring" FOLDERS tools/reports)
+agon_part(SITES "runs over sites, and gRPC" FOLDERS engine/comm/grpc engine/comm/tls tools/sites NEEDS REPORTS)
+agon_part(AUDIT "audit, release and export" FOLDERS tools/audit NEEDS IMPORT PRETRAINED REPORTS)
 agon_part(PYTHON "the Python module, where nanobind is found"
           FOLDERS tools/python NEEDS AUDIT AUTO IMPORT PRETRAINED REPORTS SITES)

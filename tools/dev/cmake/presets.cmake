@@ -11,7 +11,7 @@ foreach(file ${preset_files})
 endforeach()
 # configure_file() leaves the output untouched if its content is unchanged, which avoids a rebuild.
 file(WRITE ${PROJECT_BINARY_DIR}/generated/preset_files.cpp.new
-"#include \"algorithms/presets/preset_files.h\"
+"#include \"algorithms/settings/preset_files.h\"
 
 namespace agon {
 namespace {

@@ -1,6 +1,6 @@
-# Compiles the style sheets and the script in tools/report/assets into the library, as tools/report/assets.h declares them.
+# Compiles the style sheets and the script in tools/reports/assets into the library, as tools/reports/assets.h declares them.
 foreach(file page.css audit.css dashboard.css dashboard.js)
-  set(path ${PROJECT_SOURCE_DIR}/tools/report/assets/${file})
+  set(path ${PROJECT_SOURCE_DIR}/tools/reports/assets/${file})
   set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS ${path})
   string(MAKE_C_IDENTIFIER ${file} variable)
   file(READ ${path} ${variable})
@@ -8,7 +8,7 @@ endforeach()
 string(SHA256 script_hash "${dashboard_js}")
 string(REGEX REPLACE "(..)" "\\\\x\\1" script_hash ${script_hash})  # as the bytes of a C++ string
 file(CONFIGURE OUTPUT ${PROJECT_BINARY_DIR}/generated/report_assets.cpp @ONLY CONTENT [[
-#include "tools/report/assets.h"
+#include "tools/reports/assets.h"
 
 namespace agon::cli {
 constexpr Asset kPageStyle(R"asset(@page_css@)asset");

@@ -1,4 +1,0 @@
-// Entry point of `agon`.
-#include "tools/agon/commands/command_line.h"
-
-int main(int count, char** values) { return agon::cli::run_process(count, values); }
