@@ -35,7 +35,8 @@ class AllReduce final : public Algorithm {
   }
 
   Gan gan{context()};
-  const Model G = gan.add_generator(Place::kWorkers), D = gan.add_discriminator(Place::kWorkers);
+  const Model G = gan.add_generator(Place::kWorkers, {.is_shared = true});
+  const Model D = gan.add_discriminator(Place::kWorkers, {.is_shared = true});
 };
 
 const AlgorithmRegistration all_reduce_registration{

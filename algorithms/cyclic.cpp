@@ -82,7 +82,8 @@ class Cyclic final : public Algorithm {
   const CyclicOptions& options = context().settings().get<CyclicOptions>();
   Gan gan{context()};
   TurnFloor turn_floor{context(), /*per_round=*/1};
-  const Model G = gan.add_generator(Place::kWorkers), D = gan.add_discriminator(Place::kWorkers);
+  const Model G = gan.add_generator(Place::kWorkers, {.is_shared = true});
+  const Model D = gan.add_discriminator(Place::kWorkers, {.is_shared = true});
   // They hold the weights between turns.
   const Model server_G = gan.add_generator(Place::kServer, {.trains = false});
   const Model server_D = gan.add_discriminator(Place::kServer, {.trains = false});

@@ -15,7 +15,7 @@ class Lipizzaner final : public Algorithm {
   explicit Lipizzaner(TrainContext& context)
       : Algorithm(context),
         gan(context),
-        options_(context.settings(), gan.workers),
+        options_(context.settings(), gan.workers, has_sites()),
         batches_(epoch_iterations(gan.mean_shard_size(), 1, gan.batch)),
         fitness_(context, options_),
         U_(context, options_, fitness_,
@@ -23,7 +23,7 @@ class Lipizzaner final : public Algorithm {
         V_(context, options_, fitness_,
            {"discriminators", gan.discriminator, gan.discriminator_options, Draw::kTournamentD, Draw::kRatesD}),
         ema_(context, U_),
-        mixtures_(context, options_, ema_.generators().batched()) {}
+        mixtures_(context, options_, ema_.generators()) {}
 
   /// Runs steps 1 to 4 of section 3.
   void iterate() override {
@@ -33,8 +33,8 @@ class Lipizzaner final : public Algorithm {
     const Term::Loss loss = options_.mustangs ? draw_mustangs_loss(world, fitness_) : Term::Loss();
     U_.gather();
     V_.gather();
-    const BatchedModel& U = U_.members().batched();
-    const BatchedModel& V = V_.members().batched();
+    const Model& U = U_.members();
+    const Model& V = V_.members();
 
     // Step 2: evaluate every generator against every discriminator of each neighborhood.
     const FitnessEvaluator::Fitness members = fitness_.evaluate_neighborhoods(U, V);
@@ -51,8 +51,7 @@ class Lipizzaner final : public Algorithm {
       V_.mutate_learning_rates();
       train_discriminators(t / (options_.skip + 1));
     }
-    const FitnessEvaluator::Fitness trained =
-        fitness_.evaluate_pairs(U_.selected().batched(), V_.selected().batched(), U, V);
+    const FitnessEvaluator::Fitness trained = fitness_.evaluate_pairs(U_.selected(), V_.selected(), U, V);
     ema_.replace(U_.replace(members.u, trained.u));
     V_.replace(members.v, trained.v);
     trace().concurrently([&] { record_exchange(); });
@@ -62,8 +61,8 @@ class Lipizzaner final : public Algorithm {
   }
   Model eval_generators() const override { return ema_.generators(); }
   std::vector<GeneratorMixture> mixtures() const override { return mixtures_.all(); }
-  bool needs_evaluator() const override { return true; }
-  void set_evaluator(Evaluator& evaluator) override { mixtures_.set_evaluator(evaluator); }
+  bool needs_train_distance() const override { return true; }
+  void set_train_distance(TrainDistance& distance) override { mixtures_.set_distance(distance); }
   std::vector<CellMetrics> cell_metrics() const override { return gather_cell_metrics(world, U_, V_, mixtures()); }
 
  private:

@@ -14,7 +14,9 @@ class Local : public Algorithm {
 
  protected:
   Gan gan{context()};
-  const Model G = gan.add_generator(Place::kWorkers), D = gan.add_discriminator(Place::kWorkers);
+  // A single worker's generator is the result of the run, also for the server.
+  const Model G = gan.add_generator(Place::kWorkers, {.is_shared = gan.workers == 1});
+  const Model D = gan.add_discriminator(Place::kWorkers);
 };
 
 class Standalone final : public Local {

@@ -112,7 +112,7 @@ class MdGan final : public Algorithm {
 
   /// Throws Error(kUsage) unless each worker can send its conditions, and get a batch of its own for them.
   void check_conditions() const {
-    if (!gan.generator.annotations.attributes.empty() && !gan.count_scales.empty())
+    if (!gan.generator.annotations.attributes.empty() && has_sites())
       fail(ErrorCode::kUsage,
            "md-gan would send the attributes of each image to the server, but they must stay at the sites; use cyclic, "
            "or pass --attributes none");
@@ -138,7 +138,7 @@ class MdGan final : public Algorithm {
   RobustAggregation aggregation = feedback_aggregation(
       context(), std::max<int64_t>(1, std::min(swaps.discriminators(), fewest_alive_workers(context())) / kappa));
   const Model G = gan.add_generator(Place::kServer);
-  const Model D = gan.add_discriminator(Place::kWorkers, {.replicas = swaps.max_local()});
+  const Model D = gan.add_discriminator(Place::kWorkers, swaps.model_options());
 };
 
 /// Trains MD-GAN with one batch per worker, and the generator as in PyTorch's DistributedDataParallel. Neither batches
@@ -198,7 +198,8 @@ class DataParallelMdGan final : public Algorithm {
   Swaps swaps{context()};
   const std::unique_ptr<ClassAwareScatter> class_aware =
       options.scatter.class_aware ? std::make_unique<ClassAwareScatter>(context()) : nullptr;
-  const Model G = gan.add_generator(Place::kWorkers), D = gan.add_discriminator(Place::kWorkers);
+  const Model G = gan.add_generator(Place::kWorkers, {.is_shared = true});
+  const Model D = gan.add_discriminator(Place::kWorkers, swaps.model_options());
 };
 
 std::unique_ptr<Algorithm> make_md_gan(TrainContext& context) {

@@ -104,7 +104,8 @@ class MdGanAsync final : public Algorithm {
 
   Gan gan{context()};
   Swaps swaps{context()};
-  const Model G = gan.add_generator(Place::kServer), D = gan.add_discriminator(Place::kWorkers);
+  const Model G = gan.add_generator(Place::kServer);
+  const Model D = gan.add_discriminator(Place::kWorkers, swaps.model_options());
   // Holds each worker's F_n while it is on its way to the server.
   const Variable feedback = world.register_buffer("feedback", world.full(gan.batch, gan.sample(), 0, Place::kWorkers));
   std::vector<Turn> turns = std::vector<Turn>(gan.workers);

@@ -93,10 +93,11 @@ class Ren final : public Algorithm {
   Gan gan{context()};
   Schedule schedule{context()};
   RobustAggregation aggregation{context(), schedule.size_among(fewest_alive_workers(context())), "round"};
-  const Model G = gan.add_generator(Place::kServer);                             // theta
-  const Model D = gan.add_discriminator(Place::kServer);                         // phi
-  const Model device_G = gan.add_generator(Place::kWorkers, {.trains = false});  // theta, as last broadcast
-  const Model device_D = gan.add_discriminator(Place::kWorkers);                 // phi_k
+  const Model G = gan.add_generator(Place::kServer);      // theta
+  const Model D = gan.add_discriminator(Place::kServer);  // phi
+  const Model device_G =
+      gan.add_generator(Place::kWorkers, {.trains = false, .is_shared = true});        // theta, as last broadcast
+  const Model device_D = gan.add_discriminator(Place::kWorkers, {.is_shared = true});  // phi_k
 };
 
 const AlgorithmRegistration serial{{"ren-serial",

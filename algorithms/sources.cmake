@@ -36,9 +36,11 @@ set(AGON_CORE_SOURCES
     algorithms/core/faults.cpp
     algorithms/core/options.cpp
     algorithms/core/plugins.cpp
+    algorithms/core/registry.cpp
     algorithms/core/rights.cpp
     algorithms/core/run_schedule.cpp
     algorithms/core/shard_setup.cpp
+    algorithms/core/workload.cpp
     algorithms/gan/aggregation.cpp
     algorithms/gan/algorithm.cpp
     algorithms/gan/architectures.cpp
@@ -56,8 +58,7 @@ set(AGON_CORE_SOURCES
     algorithms/objectives/adversarial.cpp
     algorithms/objectives/l1.cpp
     algorithms/objectives/objective.cpp
-    algorithms/objectives/penalties.cpp
-    algorithms/train/program.cpp)
+    algorithms/objectives/penalties.cpp)
 
 set(AGON_METRICS_SOURCES
     algorithms/metrics/classifier.cpp
@@ -79,16 +80,18 @@ set(AGON_TRAIN_SOURCES
     algorithms/settings/resolve_settings.cpp
     algorithms/settings/upgrade_config.cpp
     algorithms/train/checkpointer.cpp
-    algorithms/train/choose_settings.cpp
     algorithms/train/code_history.cpp
     algorithms/train/conformance.cpp
     algorithms/train/coverage.cpp
     algorithms/train/deadline.cpp
     algorithms/train/fingerprint.cpp
+    algorithms/train/initial_weights.cpp
     algorithms/train/membership_manager.cpp
     algorithms/train/output_generator.cpp
     algorithms/train/participation.cpp
     algorithms/train/plan.cpp
+    algorithms/train/program.cpp
+    algorithms/train/program_networks.cpp
     algorithms/train/progress_logger.cpp
     algorithms/train/provenance.cpp
     algorithms/train/run_evaluator.cpp

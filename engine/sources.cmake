@@ -16,6 +16,7 @@ set(AGON_IO_SOURCES
 
 set(AGON_NN_SOURCES
     engine/nn/graph/batched_model.cpp
+    engine/nn/graph/chain.cpp
     engine/nn/graph/executor.cpp
     engine/nn/graph/frozen_backbone.cpp
     engine/nn/graph/fusion.cpp
@@ -102,6 +103,7 @@ set(AGON_DISTRIBUTED_SOURCES
     engine/distributed/batch_collectives.cpp
     engine/distributed/compression.cpp
     engine/distributed/iteration_rng.cpp
+    engine/distributed/local_replicas.cpp
     engine/distributed/membership.cpp
     engine/distributed/message_batch.cpp
     engine/distributed/mixing.cpp

@@ -1,7 +1,7 @@
 // Turns a Program into a training binary. Link it to agon::agon.
 #pragma once
 
-#include "algorithms/core/program.h"
+#include "algorithms/core/algorithm.h"
 
 namespace agon {
 
@@ -9,7 +9,7 @@ namespace agon {
 int run_program(int argc, char** argv, AlgorithmKind kind);
 
 /// Implements the main() of a binary that trains the Program `P`, and returns its exit code. The binary has the
-/// commands train, plan, launch, check, serve and join, and those for data and reports. They work as in `agon`.
+/// commands of `agon` that train, compare and use models. It trains `P` unless a preset names a built-in algorithm.
 ///
 ///   int main(int argc, char** argv) {
 ///     return run_program<MyGan>(argc, argv, {.name = "my-gan", .options = keys_of<MyOptions>()});

@@ -37,6 +37,7 @@ set(AGON_RELEASE_SOURCES
 
 set(AGON_REPORT_SOURCES
     tools/reports/chart.cpp
+    tools/reports/curves.cpp
     tools/reports/dashboard.cpp
     tools/reports/html.cpp
     tools/reports/record.cpp
@@ -90,6 +91,7 @@ endif()
 if(AGON_REPORTS)
   list(APPEND AGON_COMMAND_SOURCES
        tools/reports/commands/compare.cpp
+       tools/reports/commands/figure.cpp
        tools/reports/commands/reference.cpp
        tools/reports/commands/report.cpp
        tools/reports/commands/status.cpp

@@ -3,8 +3,6 @@
 #include <cmath>
 #include <limits>
 
-#include "engine/distributed/collectives.h"
-
 namespace agon {
 
 std::vector<CellMetrics> gather_cell_metrics(const World& world, const Population& generators,
@@ -16,14 +14,14 @@ std::vector<CellMetrics> gather_cell_metrics(const World& world, const Populatio
   // Is sent in place of a NaN or an infinity, which the server's validation of messages would blame on the cell.
   constexpr double kAbsent = std::numeric_limits<double>::max();
   const std::vector<int64_t>& local = world.membership().local_workers();
-  const std::vector<float> generator_rates = generators.members().batched().optimizer().learning_rates();
-  const std::vector<float> discriminator_rates = discriminators.members().batched().optimizer().learning_rates();
+  const std::vector<float> generator_rates = LocalReplicas(generators.members()).learning_rates();
+  const std::vector<float> discriminator_rates = LocalReplicas(discriminators.members()).learning_rates();
   std::vector<double> values;  // [cell][kPerCell]
   for (size_t r = 0; r < local.size(); ++r)
     for (const double value : {generators.loss_of(local[r]), discriminators.loss_of(local[r]),
                                double{generator_rates[r]}, double{discriminator_rates[r]}})
       values.push_back(std::isfinite(value) ? value : kAbsent);
-  values = collectives::all_gather(world, std::move(values), kPerCell, {"cell metrics", -kAbsent, kAbsent, kAbsent});
+  values = all_gather(world, std::move(values), kPerCell, {"cell metrics", -kAbsent, kAbsent, kAbsent});
 
   std::vector<CellMetrics> cells;
   for (const GeneratorMixture& mixture : mixtures) {

@@ -3,9 +3,6 @@
 
 #include <algorithm>
 
-#include "engine/distributed/replicas.h"
-#include "engine/nn/graph/frozen_backbone.h"
-
 namespace agon {
 
 /// Points to the loss sums on the device, of `candidates` networks against `opponents` networks in each of N cells.
@@ -96,17 +93,15 @@ HostRandom FitnessEvaluator::host_random(int64_t replica, Draw draw) const {
                     static_cast<uint32_t>(draw));
 }
 
-Batch FitnessEvaluator::generate(BatchedModel& generators) {
+Batch FitnessEvaluator::generate(const Model& generators) {
   const Batch z = noise_.view(cells());
   if (cells() > 0) randn(world_.device(), z.x, key(RandomStream::kNoise));
   if (cells() > 0 && z.y) randint(world_.device(), z.y, gan_.generator.classes, key(RandomStream::kLabels));
-  return {generators.forward(z.x, {.labels = z.y, .key = key(RandomStream::kDropout, 0)}), z.y};
+  return {LocalReplicas(generators).forward(z, key(RandomStream::kDropout, 0)), z.y};
 }
 
-Tensor FitnessEvaluator::discriminate(BatchedModel& discriminators, const Batch& batch) const {
-  return discriminators.forward(
-      batch.x,
-      {.labels = batch.y, .key = key(RandomStream::kDropout, 1), .part = gan_.split ? gan_.split->beside : nullptr});
+Tensor FitnessEvaluator::discriminate(const Model& discriminators, const Batch& batch) const {
+  return LocalReplicas(discriminators).forward(batch, key(RandomStream::kDropout, 1), gan_.part_without_backbone());
 }
 
 void FitnessEvaluator::loss(ops::GanRole role, const Tensor& logits, const Labels& labels, float* sums) {
@@ -124,7 +119,7 @@ void FitnessEvaluator::loss(ops::GanRole role, const Tensor& logits, const Label
 
 /// Adds the losses of the generators `u` and the discriminators `v` to `sums_u` and `sums_v` [N], over
 /// algorithm.fitness_batches generated batches.
-void FitnessEvaluator::accumulate_fake_losses(BatchedModel& u, BatchedModel& v, float* sums_u, float* sums_v) {
+void FitnessEvaluator::accumulate_fake_losses(const Model& u, const Model& v, float* sums_u, float* sums_v) {
   for (int64_t s = 0; s < options_.fitness_batches; ++s) {
     const Batch fake = generate(u);
     const Tensor logits = discriminate(v, fake);
@@ -135,7 +130,7 @@ void FitnessEvaluator::accumulate_fake_losses(BatchedModel& u, BatchedModel& v, 
 }
 
 /// Adds the losses of the discriminators `v` to `sums` [N], over this iteration's S batches of real samples.
-void FitnessEvaluator::accumulate_real_losses(BatchedModel& v, float* sums) {
+void FitnessEvaluator::accumulate_real_losses(const Model& v, float* sums) {
   const auto S = static_cast<uint32_t>(options_.fitness_batches);
   const Batch real = real_.view(cells());
   for (uint32_t s = 0; s < S; ++s) {
@@ -145,15 +140,15 @@ void FitnessEvaluator::accumulate_real_losses(BatchedModel& v, float* sums) {
   }
 }
 
-void FitnessEvaluator::load(const BatchedModel& members, const std::vector<int64_t>& positions, BatchedModel& to,
+void FitnessEvaluator::load(const Model& members, const std::vector<int64_t>& positions, const Model& to,
                             bool with_optimizer_state) const {
   std::vector<int64_t> sources;
   for (int64_t r = 0; r < cells(); ++r)
     sources.push_back(neighborhoods_[r][positions[r] < std::ssize(neighborhoods_[r]) ? positions[r] : 0]);
-  copy_replicas(members, to, sources, with_optimizer_state);
+  LocalReplicas(to).copy_from(members, sources, with_optimizer_state);
 }
 
-void FitnessEvaluator::load_opponents(const BatchedModel& members, int64_t position, BatchedModel& to) const {
+void FitnessEvaluator::load_opponents(const Model& members, int64_t position, const Model& to) const {
   load(members, std::vector<int64_t>(cells(), position), to, /*with_optimizer_state=*/false);
 }
 
@@ -172,37 +167,35 @@ FitnessEvaluator::Sums FitnessEvaluator::zeroed_sums(int64_t candidates, int64_t
           .discarded = real + candidates * N};
 }
 
-FitnessEvaluator::Fitness FitnessEvaluator::evaluate_neighborhoods(const BatchedModel& generators,
-                                                                   const BatchedModel& discriminators) {
+FitnessEvaluator::Fitness FitnessEvaluator::evaluate_neighborhoods(const Model& generators,
+                                                                   const Model& discriminators) {
   const int64_t n = largest_neighborhood();
   const int64_t N = cells();
   // All N cells evaluate their generator i against their discriminator j at once.
   const Sums sums = zeroed_sums(n, n);
   for (int64_t j = 0; j < n; ++j) {
-    load_opponents(discriminators, j, opponent_v_.batched());
-    accumulate_real_losses(opponent_v_.batched(), sums.v_real + j * N);
+    load_opponents(discriminators, j, opponent_v_);
+    accumulate_real_losses(opponent_v_, sums.v_real + j * N);
     for (int64_t i = 0; i < n; ++i) {
-      load_opponents(generators, i, opponent_u_.batched());
-      accumulate_fake_losses(opponent_u_.batched(), opponent_v_.batched(), sums.u + (i * n + j) * N,
-                             sums.v + (j * n + i) * N);
+      load_opponents(generators, i, opponent_u_);
+      accumulate_fake_losses(opponent_u_, opponent_v_, sums.u + (i * n + j) * N, sums.v + (j * n + i) * N);
     }
   }
   return fitness(sums);
 }
 
-FitnessEvaluator::Fitness FitnessEvaluator::evaluate_pairs(BatchedModel& u, BatchedModel& v,
-                                                           const BatchedModel& generators,
-                                                           const BatchedModel& discriminators) {
+FitnessEvaluator::Fitness FitnessEvaluator::evaluate_pairs(const Model& u, const Model& v, const Model& generators,
+                                                           const Model& discriminators) {
   const int64_t n = largest_neighborhood();
   const int64_t N = cells();
   const Sums sums = zeroed_sums(1, n);
   accumulate_real_losses(v, sums.v_real);
   // Each cell's trained generator u meets its neighbor k's discriminator, and its discriminator v that one's generator.
   for (int64_t k = 0; k < n; ++k) {
-    load_opponents(discriminators, k, opponent_v_.batched());
-    load_opponents(generators, k, opponent_u_.batched());
-    accumulate_fake_losses(u, opponent_v_.batched(), sums.u + k * N, sums.discarded);
-    accumulate_fake_losses(opponent_u_.batched(), v, sums.discarded, sums.v + k * N);
+    load_opponents(discriminators, k, opponent_v_);
+    load_opponents(generators, k, opponent_u_);
+    accumulate_fake_losses(u, opponent_v_, sums.u + k * N, sums.discarded);
+    accumulate_fake_losses(opponent_u_, v, sums.discarded, sums.v + k * N);
   }
   return fitness(sums);
 }

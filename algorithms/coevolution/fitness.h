@@ -5,8 +5,7 @@
 
 #include "algorithms/coevolution/lipizzaner_options.h"
 #include "algorithms/gan/gan.h"
-#include "engine/distributed/batch.h"
-#include "engine/nn/graph/batched_model.h"
+#include "engine/distributed/local_replicas.h"
 
 namespace agon {
 
@@ -27,7 +26,7 @@ class FitnessEvaluator {
   /// Copies member `positions[r]` of local cell r's neighborhood to replica r of `to`. `members` holds the local cells'
   /// replicas, followed by halo replicas of their neighbors. Position 0, and any beyond the neighborhood, is the cell
   /// itself.
-  void load(const BatchedModel& members, const std::vector<int64_t>& positions, BatchedModel& to,
+  void load(const Model& members, const std::vector<int64_t>& positions, const Model& to,
             bool with_optimizer_state) const;
   /// Returns N, the number of local cells.
   int64_t cells() const { return std::ssize(world_.membership().local_workers()); }
@@ -61,10 +60,9 @@ class FitnessEvaluator {
     Losses v;  ///< discriminators
   };
   /// Evaluates every generator of each neighborhood against every discriminator of it.
-  Fitness evaluate_neighborhoods(const BatchedModel& generators, const BatchedModel& discriminators);
+  Fitness evaluate_neighborhoods(const Model& generators, const Model& discriminators);
   /// Evaluates each cell's trained `u` and `v` against the same opponents and real samples as evaluate_neighborhoods().
-  Fitness evaluate_pairs(BatchedModel& u, BatchedModel& v, const BatchedModel& generators,
-                         const BatchedModel& discriminators);
+  Fitness evaluate_pairs(const Model& u, const Model& v, const Model& generators, const Model& discriminators);
 
   /// Returns N frozen scratch generators, to be overwritten with each cell's opponent.
   const Model& opponent_generators() const { return opponent_u_; }
@@ -77,17 +75,17 @@ class FitnessEvaluator {
   /// Returns the key for sampling real data; all cells share it with algorithm.reference_impl.
   RandomKey data_key(RandomStream stream, uint32_t draw) const;
   /// Returns G(z) [N, b, ...] for the noise of the current tick.
-  Batch generate(BatchedModel& generators);
+  Batch generate(const Model& generators);
   /// Returns the logits of `batch`.
-  Tensor discriminate(BatchedModel& discriminators, const Batch& batch) const;
+  Tensor discriminate(const Model& discriminators, const Batch& batch) const;
   /// Adds each cell's loss to `sums` [N] on the device.
   void loss(ops::GanRole role, const Tensor& logits, const Labels& labels, float* sums);
   struct Sums;
   Sums zeroed_sums(int64_t candidates, int64_t opponents);
   Fitness fitness(const Sums& sums) const;
-  void accumulate_fake_losses(BatchedModel& u, BatchedModel& v, float* sums_u, float* sums_v);
-  void accumulate_real_losses(BatchedModel& v, float* sums);
-  void load_opponents(const BatchedModel& members, int64_t position, BatchedModel& to) const;
+  void accumulate_fake_losses(const Model& u, const Model& v, float* sums_u, float* sums_v);
+  void accumulate_real_losses(const Model& v, float* sums);
+  void load_opponents(const Model& members, int64_t position, const Model& to) const;
   int64_t largest_neighborhood() const { return options_.largest_neighborhood(world_.membership().alive()); }
 
   TrainContext& context_;

@@ -4,7 +4,6 @@
 
 #include "algorithms/coevolution/coevolution.h"
 #include "algorithms/core/options.h"
-#include "datasets/convert/convert.h"
 #include "engine/distributed/membership.h"
 
 namespace agon {
@@ -55,7 +54,7 @@ struct LipizzanerOptions : LipizzanerKeys {
   }
 
   /// Reads the keys for a grid of `cells` cells. Throws Error(kUsage) for unsupported combinations.
-  explicit LipizzanerOptions(const Settings& settings, int64_t cells)
+  explicit LipizzanerOptions(const Settings& settings, int64_t cells, bool has_sites = false)
       : LipizzanerKeys(settings.get<LipizzanerKeys>()), torus(cells) {
     const RunConfig& config = config_of(settings);
     if (const int64_t steps = config.algorithm.local_steps; steps > 1)
@@ -64,7 +63,7 @@ struct LipizzanerOptions : LipizzanerKeys {
            "it to 1, and see algorithm.skip_discriminator",
            steps);
     if (!reference_impl) return;
-    if (!(config.data.sites + read_options(settings).site_column).empty())
+    if (has_sites)
       fail(ErrorCode::kUsage,
            "algorithm.reference_impl uses the same data order in all cells, so workers cannot have their own data; "
            "remove it or data.sites");

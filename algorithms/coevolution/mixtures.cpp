@@ -6,44 +6,39 @@
 #include <numeric>
 
 #include "algorithms/metrics/mixture_sampling.h"
-#include "engine/distributed/collectives.h"
 
 namespace agon {
 
-Mixtures::Mixtures(TrainContext& context, const LipizzanerOptions& options, const BatchedModel& generators)
+Mixtures::Mixtures(TrainContext& context, const LipizzanerOptions& options, const Model& generators)
     : world_(context.world()), gan_(context.gan()), options_(options), generators_(generators) {
   if (!world_.membership().local_workers().empty()) sampler_.emplace(context.device(), SamplingSpec{gan_.generator});
   context.state().add(
       "mixtures", [this] { return save(); }, [this](const UntrustedJson& saved) { restore(saved); });
 }
 
-void Mixtures::set_evaluator(Evaluator& evaluator) {
-  evaluator_ = evaluator.has_train_distance() ? &evaluator : nullptr;
-}
-
 // Each generator is sampled once, in its own process; mixtures draw from these samples in proportion to their weights.
 void Mixtures::evolve(uint64_t tick, const std::function<HostRandom(int64_t r)>& draws) {
   std::erase_if(by_cell_, [&](const auto& cell) { return !world_.membership().is_alive(cell.first); });
-  if (!evaluator_) return;
+  if (!distance_) return;
   const std::vector<int64_t>& local = world_.membership().local_workers();
-  const Evaluator::Features blank = evaluator_->empty_features();
+  const TrainDistance::Features blank = distance_->empty_features();
   std::vector<float> samples;  // [cell][count][width]
   samples.reserve(local.size() * static_cast<size_t>(blank.count * blank.width));
   for (int64_t r = 0; r < std::ssize(local); ++r) {
-    sampler_->set(sampler_->recalibrate({generators_.replica_weights(r), generators_.replica_state(r)}));
-    const Evaluator::Features rows = evaluator_->features(*sampler_, gan_.seed, tick);
+    sampler_->set(sampler_->recalibrate(generators_.weights(r)));
+    const TrainDistance::Features rows = distance_->features(*sampler_, gan_.seed, tick);
     samples.insert(samples.end(), rows.values.begin(), rows.values.end());
   }
   constexpr float kMaxFeature = 1e9f;
-  samples = collectives::all_gather(world_, std::move(samples), blank.count * blank.width,
-                                    {"sample features", -kMaxFeature, kMaxFeature, 0.f});
+  samples = all_gather(world_, std::move(samples), blank.count * blank.width,
+                       {"sample features", -kMaxFeature, kMaxFeature, 0.f});
 
   // Each cell evolves its own mixture, and all cells then share the new weights.
   constexpr int64_t kWidth = std::tuple_size_v<Weights>;
   std::vector<double> weights;  // [cell][kWidth]
   for (int64_t r = 0; r < std::ssize(local); ++r)
     std::ranges::copy(evolved(mixture_of(local[r]), samples, draws(r)), std::back_inserter(weights));
-  weights = collectives::all_gather(world_, std::move(weights), kWidth, {"mixture weights", 0.0, 1.0, 0.0});
+  weights = all_gather(world_, std::move(weights), kWidth, {"mixture weights", 0.0, 1.0, 0.0});
   for (int64_t cell : world_.membership().alive()) {
     by_cell_[cell] = mixture_of(cell);
     GeneratorMixture& mixture = by_cell_[cell];
@@ -61,14 +56,14 @@ Mixtures::Weights Mixtures::evolved(const GeneratorMixture& parent, const std::v
   GeneratorMixture child = parent;
   child.weights = mutated_weights(parent.weights, options_.mixture_sigma, random);
   const auto distance = [&](const GeneratorMixture& mixture) {
-    Evaluator::Features rows = evaluator_->empty_features();
+    TrainDistance::Features rows = distance_->empty_features();
     const std::vector<size_t> member_of_sample = sampled_members(mixture, rows.count, random);
     for (int64_t i = 0; i < rows.count; ++i) {
       const int64_t source = world_.membership().owner_index(mixture.members[member_of_sample[i]]);
       const auto begin = samples.begin() + (source * rows.count + i) * rows.width;
       rows.values.insert(rows.values.end(), begin, begin + rows.width);
     }
-    return evaluator_->train_distance(rows);
+    return distance_->train_distance(rows);
   };
   const GeneratorMixture& better = distance(child) < distance(parent) ? child : parent;
   Weights weights{};

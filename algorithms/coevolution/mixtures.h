@@ -9,8 +9,9 @@
 #include <nlohmann/json_fwd.hpp>
 
 #include "algorithms/coevolution/lipizzaner_options.h"
-#include "algorithms/core/context.h"
-#include "algorithms/metrics/evaluation.h"
+#include "algorithms/core/algorithm.h"
+#include "algorithms/metrics/train_distance.h"
+#include "engine/distributed/local_replicas.h"
 #include "engine/io/untrusted_json.h"
 
 namespace agon {
@@ -20,10 +21,10 @@ namespace agon {
 class Mixtures {
  public:
   /// Registers the mixtures as state. `generators` has one replica per local cell, and must outlive this object.
-  Mixtures(TrainContext& context, const LipizzanerOptions& options, const BatchedModel& generators);
+  Mixtures(TrainContext& context, const LipizzanerOptions& options, const Model& generators);
 
-  /// Sets the evaluator that compares mixtures. If it cannot compute distances, the mixture weights stay constant.
-  void set_evaluator(Evaluator& evaluator);
+  /// Sets the distance that compares mixtures. Without one, the mixture weights stay constant.
+  void set_distance(TrainDistance& distance) { distance_ = &distance; }
   /// Mutates every cell's mixture once, and keeps the better of parent and child. `draws(r)` returns the random stream
   /// of local cell r; samples are keyed by `tick`. Collective.
   void evolve(uint64_t tick, const std::function<HostRandom(int64_t r)>& draws);
@@ -41,9 +42,9 @@ class Mixtures {
   const World& world_;
   const GanConfig& gan_;
   const LipizzanerOptions& options_;
-  const BatchedModel& generators_;
+  const LocalReplicas generators_;
   std::optional<Generator> sampler_;  // empty in a process without cells
-  Evaluator* evaluator_ = nullptr;
+  TrainDistance* distance_ = nullptr;
   std::map<int64_t, GeneratorMixture> by_cell_;
 };
 

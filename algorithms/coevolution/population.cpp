@@ -3,8 +3,6 @@
 
 #include <cmath>
 
-#include "engine/distributed/replicas.h"
-
 namespace agon {
 
 Population::Population(TrainContext& context, const LipizzanerOptions& options,
@@ -27,12 +25,12 @@ Model Population::add_members(TrainContext& context) const {
   options.shared_init = options.shared_init || options_.reference_impl;
   options.optimizer.schedule = {};  // Members keep their mutated rates.
   const Model members = context.add_model(kind_.name, kind_.network, options, Place::kWorkers, cells);
-  members.batched().set_replicas(fitness_evaluator_.cells());
+  LocalReplicas(members).resize(fitness_evaluator_.cells());
   return members;
 }
 
 void Population::gather() {
-  update_halo(world_, options_.neighborhoods(world_.membership().alive()), members_.batched());
+  LocalReplicas(members_).update_halo(world_, options_.neighborhoods(world_.membership().alive()));
 }
 
 void Population::select(const FitnessEvaluator::Losses& members) {
@@ -44,8 +42,8 @@ void Population::select(const FitnessEvaluator::Losses& members) {
     winners.push_back(tournament(members[cell], options_.tournament, random));
     randoms_.push_back(fitness_evaluator_.host_random(r, kind_.rates));
   }
-  fitness_evaluator_.load(members_.batched(), winners, selected_.batched(), /*with_optimizer_state=*/true);
-  const std::vector<float> rates = selected_.batched().optimizer().learning_rates();
+  fitness_evaluator_.load(members_, winners, selected_, /*with_optimizer_state=*/true);
+  const std::vector<float> rates = LocalReplicas(selected_).learning_rates();
   rates_.assign(rates.begin(), rates.end());
 }
 
@@ -57,10 +55,10 @@ void Population::mutate_learning_rates() {
 }
 
 const Model& Population::prepare_step() {
-  Optimizer& optimizer = selected_.batched().optimizer();
+  const LocalReplicas replicas(selected_);
   std::vector<float> rates;
-  for (const double rate : rates_) rates.push_back(static_cast<float>(optimizer.scheduled(rate)));
-  optimizer.set_learning_rates(rates);
+  for (const double rate : rates_) rates.push_back(static_cast<float>(replicas.scheduled(rate)));
+  replicas.set_learning_rates(rates);
   return selected_;
 }
 
@@ -75,8 +73,8 @@ std::vector<int64_t> Population::replace(const FitnessEvaluator::Losses& members
     successors.push_back(better ? static_cast<int64_t>(cell) : kKeepMember);
     losses_[world_.membership().local_workers()[cell]] = (better ? selected : members)[cell].front();
   }
-  selected_.batched().optimizer().set_learning_rates(std::vector<float>(rates_.begin(), rates_.end()));
-  copy_replicas(selected_.batched(), members_.batched(), successors, /*with_optimizer_state=*/true);
+  LocalReplicas(selected_).set_learning_rates(std::vector<float>(rates_.begin(), rates_.end()));
+  LocalReplicas(members_).copy_from(selected_, successors, /*with_optimizer_state=*/true);
   return successors;
 }
 
@@ -94,20 +92,19 @@ EpochEma::EpochEma(TrainContext& context, Population& generators)
   };
   of_members_ = add("average of generators", StateRegistry::Lifetime::kRun);
   of_selected_ = add("average of trained generators", StateRegistry::Lifetime::kIteration);
-  ema_update(of_members_->batched(), generators.members().batched(), 0);
+  LocalReplicas(*of_members_).follow(generators.members(), /*decay=*/0);
 }
 
 void EpochEma::begin_epoch() {
-  if (of_selected_) ema_.emplace(of_selected_->batched(), generators_.selected().batched(), decay_);
+  if (of_selected_) LocalReplicas(*of_selected_).follow(generators_.selected(), /*decay=*/0);
 }
 
 void EpochEma::update(int64_t step) {
-  if (ema_) ema_->update(generators_.selected().batched(), step);
+  if (of_selected_) LocalReplicas(*of_selected_).follow(generators_.selected(), decay_, step);
 }
 
 void EpochEma::replace(const std::vector<int64_t>& successors) {
-  if (of_selected_)
-    copy_replicas(of_selected_->batched(), of_members_->batched(), successors, /*with_optimizer_state=*/false);
+  if (of_selected_) LocalReplicas(*of_members_).copy_from(*of_selected_, successors, /*with_optimizer_state=*/false);
 }
 
 }  // namespace agon

@@ -5,7 +5,6 @@
 #include <vector>
 
 #include "algorithms/coevolution/fitness.h"
-#include "engine/nn/optim/ema.h"
 
 namespace agon {
 
@@ -80,7 +79,6 @@ class EpochEma {
   Population& generators_;
   const double decay_;
   std::optional<Model> of_members_, of_selected_;
-  std::optional<Ema> ema_;
 };
 
 }  // namespace agon

@@ -2,14 +2,13 @@
 
 #include <algorithm>
 #include <nlohmann/json.hpp>
-#include <set>
 #include <utility>
 
-#include "algorithms/core/algorithm.h"
+#include "algorithms/core/data_shape.h"
 #include "algorithms/core/options.h"
 #include "algorithms/core/registry.h"
 #include "algorithms/core/shard_setup.h"
-#include "algorithms/gan/make_gan_config.h"
+#include "datasets/convert/convert.h"
 #include "datasets/sites.h"
 #include "engine/comm/transport.h"
 #include "engine/distributed/collectives.h"
@@ -48,15 +47,15 @@ void init_screening(const Settings& settings, const DataSource& data, World& wor
 }
 
 /// Throws Error(kUsage) if a shard is empty, or if no shard can fill a batch.
-void check_batches(const GanConfig& gan) {
-  if (std::ranges::min(gan.shard_sizes) == 0)
+void check_batches(const Workload& workload) {
+  if (std::ranges::min(workload.shard_sizes) == 0)
     fail(ErrorCode::kUsage, "the smallest of the {} shards has 0 samples, expected at least 1; use fewer workers",
-         gan.workers);
-  if (const int64_t largest = std::ranges::max(gan.shard_sizes); largest < gan.batch)
+         workload.workers);
+  if (const int64_t largest = std::ranges::max(workload.shard_sizes); largest < workload.batch)
     fail(ErrorCode::kUsage,
          "algorithm.batch_size is {}, but even the largest of the {} shards has {} samples; use fewer workers or a "
          "smaller batch",
-         gan.batch, gan.workers, largest);
+         workload.batch, workload.workers, largest);
 }
 
 }  // namespace
@@ -67,17 +66,20 @@ TrainContext::TrainContext(const Settings& settings, const DataShape& data,
                            const std::shared_ptr<Communicator>& processes, std::shared_ptr<Device> device)
     : settings_(settings),
       device_(std::move(device)),
-      gan_(make_gan_config(settings_, data)),
+      data_(std::make_shared<const DataShape>(data)),
+      workload_(workload_of(settings_)),
       schedule_(iterations_of(settings_)) {
-  if (!data.workers.empty() && std::ssize(data.workers) != gan_.workers)
+  if (!data.workers.empty() && std::ssize(data.workers) != workload_.workers)
     fail(ErrorCode::kUsage, "world.workers is {}, expected the {} workers of the sites; set it, as Trainer does",
-         gan_.workers, data.workers.size());
-  gan_.shard_sizes = sizes_of(worker_class_counts(settings_, data));
-  gan_.count_scales = data.count_scales;
-  if (data.workers.empty()) check_batches(gan_);  // sites may be tiny
-  world_ = std::make_unique<World>(device_, gan_.seed, processes,
-                                   placement_of(settings, gan_.workers, processes->size()), gan_.links);
-  world_->loop().precision = gan_.precision;
+         workload_.workers, data.workers.size());
+  workload_.shard_sizes = sizes_of(worker_class_counts(settings_, data));
+  workload_.count_scales = data.count_scales;
+  if (data.workers.empty()) check_batches(workload_);  // sites may be tiny
+  world_ = std::make_unique<World>(device_, workload_.seed, processes,
+                                   placement_of(settings, workload_.workers, processes->size()), workload_.links);
+  world_->loop().precision = workload_.precision;
+  const bool reads_sites_itself = !(config().data.sites + read_options(settings_).site_column).empty();
+  is_served_ = has_sites() && !reads_sites_itself && (world_->is_distributed() || !device_->holds_data());
 }
 
 TrainContext::TrainContext(const Settings& settings, const DataSource& data,
@@ -96,18 +98,7 @@ TrainContext::TrainContext(const Settings& settings, const DataShape& data)
   shards_ = make_shards(*this, data);
 }
 
-std::vector<std::shared_ptr<const Network>> TrainContext::networks() const {
-  if (!gan_.is_program) return {gan_.generator.network, gan_.discriminator};
-  std::set<std::string> seen_names;
-  std::vector<std::shared_ptr<const Network>> trained;
-  for (const Model& model : world_->loop().models) {
-    if (!model.batched().trains()) continue;
-    const auto network = model.batched().shared_network();
-    const bool is_new = seen_names.insert(network->name()).second;
-    if (is_new) trained.push_back(network);
-  }
-  return trained;
-}
+const Schema& TrainContext::schema() const { return *data_; }
 
 Model TrainContext::add_model(const std::string& name, std::shared_ptr<const Network> network, ModelOptions options,
                               Place place, std::vector<int64_t> workers, StateRegistry::Lifetime lifetime) {

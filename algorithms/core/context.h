@@ -2,8 +2,8 @@
 
 #include <memory>
 
-#include "algorithms/core/gan_config.h"
 #include "algorithms/core/run_schedule.h"
+#include "algorithms/core/workload.h"
 #include "datasets/dataset.h"
 #include "datasets/partition/shards.h"
 #include "engine/comm/communicator.h"
@@ -15,10 +15,12 @@
 
 namespace agon {
 
+class ProgramNetworks;
 struct DataShape;
+struct GanConfig;
 struct RunConfig;
 
-/// Owns everything that an algorithm uses: settings, networks, data shards, the World and the state registry. It takes
+/// Owns everything that a program uses: settings, data shards, the World and the state registry. It takes
 /// the settings as they are: nothing in them may be "auto", and world.workers must be that of the sites, if any.
 class TrainContext {
  public:
@@ -35,10 +37,14 @@ class TrainContext {
   const Settings& settings() const { return settings_; }
   /// Returns the values of the shared keys (options.h).
   const RunConfig& config() const;
-  /// Returns the networks, the loss and the shared hyperparameters.
-  const GanConfig& gan() const { return gan_; }
-  /// Returns the generator and the discriminator or, for a Program, the networks of its models that train.
-  std::vector<std::shared_ptr<const Network>> networks() const;
+  /// Returns the number of workers, and the sizes of their shards and batches.
+  const Workload& workload() const { return workload_; }
+  /// Returns the description of the training data.
+  const Schema& schema() const;
+  /// Returns the networks and the loss that the settings of an Algorithm describe. The first call builds them, and
+  /// gives the shards the columns that they read. Throws Error(kUsage) if they do not fit the data, and for another
+  /// Program.
+  const GanConfig& gan() const;
   /// Returns the run's length, and the mapping of its iterations to the planned ones, which a deadline can change.
   RunSchedule& schedule() { return schedule_; }
   const RunSchedule& schedule() const { return schedule_; }
@@ -47,8 +53,12 @@ class TrainContext {
   const World& world() const { return *world_; }
   /// Returns which workers are alive and where they are.
   const Membership& membership() const { return world_->membership(); }
+  /// Returns whether the workers are at sites, real or simulated. It is the same in all processes.
+  bool has_sites() const { return !workload_.count_scales.empty(); }
+  /// Returns whether the sites are real: other people run their processes, and keep their data.
+  bool is_served() const { return is_served_; }
   /// Returns whether this process holds sites' data and not the server.
-  bool is_site() const { return !gan_.count_scales.empty() && !world_->is_server(); }
+  bool is_site() const { return has_sites() && !world_->is_server(); }
   /// Returns the iteration counter and its random keys.
   IterationRng& rng() { return world_->rng(); }
   const IterationRng& rng() const { return world_->rng(); }
@@ -63,23 +73,35 @@ class TrainContext {
   StateRegistry& state() { return world_->state(); }
   const StateRegistry& state() const { return world_->state(); }
   /// Declares that the generator's labels are not uniform, see GeneratorSpec::label_weights.
-  void set_label_weights(std::vector<double> weights) { gan_.generator.label_weights = std::move(weights); }
+  void set_label_weights(std::vector<double> weights);
 
   /// Returns a model that is registered under `name`, as by StateRegistry::add_model(). It is in training mode.
   Model add_model(const std::string& name, std::shared_ptr<const Network> network, ModelOptions options, Place place,
                   std::vector<int64_t> workers, StateRegistry::Lifetime lifetime = StateRegistry::Lifetime::kRun);
 
+  /// @cond INTERNAL
+  /// Returns the schema with the numbers of samples.
+  const DataShape& data_shape() const { return *data_; }
+  /// Returns the networks of the program, once make_algorithm() has constructed it.
+  ProgramNetworks& networks() const { return *networks_; }
+  void set_networks(std::shared_ptr<ProgramNetworks> networks) { networks_ = std::move(networks); }
+  /// @endcond
+
  private:
-  /// Builds the networks, the World and the state registry, but no shards.
+  /// Builds the World and the state registry, but no shards.
   TrainContext(const Settings& settings, const DataShape& data, const std::shared_ptr<Communicator>& processes,
                std::shared_ptr<Device> device);
 
   Settings settings_;
   std::shared_ptr<Device> device_;
-  GanConfig gan_;
+  std::shared_ptr<const DataShape> data_;
+  Workload workload_;
+  bool is_served_ = false;
   RunSchedule schedule_;
   std::unique_ptr<World> world_;
   std::unique_ptr<Shards> shards_;
+  mutable std::shared_ptr<GanConfig> gan_;  // null before gan()
+  std::shared_ptr<ProgramNetworks> networks_;
 };
 
 }  // namespace agon

@@ -3,6 +3,7 @@
 #include <string>
 #include <vector>
 
+#include "algorithms/core/workload.h"
 #include "datasets/dataset.h"
 #include "engine/config/settings.h"
 #include "engine/nn/graph/tensor.h"
@@ -25,6 +26,13 @@ DataShape shape_of(const DataSource& data);
 /// Returns the sample counts [worker][class] of the sites, or else of the split that data.partition describes.
 /// Unlabeled data have one column. Throws Error(kUsage) if the data cannot be split in that way.
 std::vector<std::vector<int64_t>> worker_class_counts(const Settings& settings, const DataShape& data);
+
+/// Returns each class's fraction of the training data, or nothing if the labels are unknown. The fractions are rounded
+/// to two digits, because they are published in the generator's file.
+std::vector<double> class_frequencies(const DataShape& data);
+
+/// Returns the sizes of a run, without those of its shards.
+Workload workload_of(const Settings& settings);
 
 /// Throws Error(kUsage) if a worker at a site has no samples.
 void check_site_shards(const Sites& sites);

@@ -7,7 +7,7 @@
 
 #include <nlohmann/json_fwd.hpp>
 
-#include "algorithms/core/algorithm.h"
+#include "algorithms/core/program.h"
 #include "algorithms/core/run_schedule.h"
 #include "engine/config/settings.h"
 #include "engine/io/untrusted_json.h"

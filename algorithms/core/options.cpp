@@ -1,9 +1,7 @@
 #include "algorithms/core/options.h"
 
-#include "algorithms/gan/architectures.h"
+#include "algorithms/objectives/term.h"
 #include "datasets/convert/convert.h"
-#include "engine/nn/graph/layer_list.h"
-#include "engine/nn/graph/network.h"
 #include "engine/text.h"
 
 namespace agon {
@@ -88,30 +86,12 @@ Partition detail::partition_of_run(const Settings& settings, const Dataset& trai
   return partition(train.labels(), train.count(), train.classes(), config.world.workers, config.data.partition);
 }
 
+std::vector<std::string> detail::loss_names() { return detail::term_names(TermKind::Role::kAdversarial); }
+
 std::vector<std::string> detail::penalty_names() {
   std::vector<std::string> names = detail::term_names(TermKind::Role::kPenalty);
   names.insert(names.begin(), "none");
   return names;
-}
-
-/// Returns `layers` with each string that has named options ("=") or several layers (";") expanded into tables.
-static nlohmann::json with_options_in_tables(const nlohmann::json& layers, const std::string& network) {
-  nlohmann::json list = nlohmann::json::array();
-  for (size_t i = 0; const nlohmann::json& entry : layers) {
-    const std::string where = fmt::format("{}.layers[{}]", network, i++);
-    if (entry.is_string() && entry.get<std::string>().find_first_of("=;") != std::string::npos)
-      std::ranges::copy(layer_tables(entry, where), std::back_inserter(list));
-    else
-      list.push_back(entry);
-  }
-  return list;
-}
-
-nlohmann::json layer_list(const Settings& settings, const std::string& network) {
-  const RunConfig::Model& model = config_of(settings).model(network);
-  if (!model.layers.empty()) return with_options_in_tables(model.layers, network);
-  const Architecture& named = architecture(model.net);
-  return parse_json(network == "generator" ? named.generator : named.discriminator);
 }
 
 }  // namespace agon

@@ -3,7 +3,6 @@
 
 #include <nlohmann/json.hpp>
 
-#include "algorithms/objectives/term.h"
 #include "datasets/partition/partition.h"
 #include "engine/config/settings.h"
 #include "engine/nn/model_options.h"
@@ -46,6 +45,8 @@ PartitionOptions partition_options(const Keys& keys, uint64_t seed);
 OptimizerOptions optimizer_options(const Keys& keys);
 /// Declares the simulated machines and links (sim.*).
 LinkSimulator::Options sim_options(const Keys& keys);
+/// Returns the values of gan.loss.
+std::vector<std::string> loss_names();
 /// Returns the values of discriminator.penalty.
 std::vector<std::string> penalty_names();
 
@@ -168,7 +169,7 @@ struct RunConfig {
         keys.integer("gan.condition_channels", 0, {0, 1 << 16},
                      "Number of channels of the input \"condition\" of both networks, as in pix2pix: the "
                      "data's conditions, or else the last channels of each sample.");
-    std::string loss = keys.choice("gan.loss", "non-saturating", detail::term_names(TermKind::Role::kAdversarial),
+    std::string loss = keys.choice("gan.loss", "non-saturating", detail::loss_names(),
                                    "Adversarial loss; minimax is the log(1 - D) of the MD-GAN paper, and "
                                    "relativistic pairs each generated sample with a real one.");
     nlohmann::json terms = keys.list("gan.terms",

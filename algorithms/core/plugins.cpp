@@ -6,8 +6,9 @@
 #include <filesystem>
 #include <set>
 
-#include "algorithms/core/algorithm.h"
+#include "algorithms/core/program.h"
 #include "algorithms/core/registry.h"
+#include "algorithms/objectives/term.h"
 #include "engine/io/checksum.h"
 #include "engine/io/files.h"
 #include "engine/nn/graph/layer_list.h"
@@ -62,7 +63,7 @@ uint64_t executable_hash() {
 
 std::string code_hash(const std::string& algorithm) {
   std::vector<uint64_t> hashes;
-  if (main_program()) hashes.push_back(executable_hash());
+  if (main_program() && main_program()->name == algorithm) hashes.push_back(executable_hash());
   for (const PluginCode& plugin : plugin_codes())
     if (plugin.has_parts || plugin.algorithms.contains(algorithm)) hashes.push_back(plugin.hash);
   if (hashes.empty()) return "";

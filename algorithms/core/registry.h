@@ -5,11 +5,11 @@
 #include <memory>
 #include <string>
 
-#include "algorithms/core/algorithm.h"
+#include "algorithms/core/program.h"
 
 namespace agon {
 
-/// Makes the Program `kind` the default algorithm of this process, and the only one.
+/// Makes `kind` the default algorithm of this process. It replaces a registered one of the same name.
 void set_main_program(AlgorithmKind kind);
 /// Returns the argument of set_main_program(), or null.
 const AlgorithmKind* main_program();
@@ -21,6 +21,6 @@ const AlgorithmKind& algorithm_kind(const std::string& name);
 const AlgorithmKind& algorithm_of(const Settings& settings);
 
 /// Creates the algorithm named by algorithm.name. Throws Error(kUsage) for an unknown name or unsupported settings.
-std::unique_ptr<Algorithm> make_algorithm(TrainContext& context);
+std::unique_ptr<Program> make_algorithm(TrainContext& context);
 
 }  // namespace agon

@@ -6,22 +6,12 @@
 #include "algorithms/core/gan_config.h"
 #include "algorithms/core/options.h"
 #include "algorithms/core/plugins.h"
-#include "algorithms/gan/make_gan_config.h"
+#include "engine/config/assignments.h"
 #include "engine/nn/graph/layer_list.h"
 #include "engine/nn/graph/model_hub.h"
 #include "engine/text.h"
 
 namespace agon {
-namespace {
-
-/// Returns whether one of the `assignments` ("key=value") sets `key`.
-bool assigns(const std::vector<std::string>& assignments, const std::string& key) {
-  return std::ranges::any_of(assignments, [&](const std::string& assignment) {
-    return trimmed(assignment.substr(0, assignment.find('='))) == key;
-  });
-}
-
-}  // namespace
 
 std::vector<DataRight> ungranted_rights(const Settings& settings, const std::vector<std::string>& by_caller) {
   std::vector<DataRight> rights;
@@ -47,6 +37,15 @@ void check_plugins(const Settings& settings, const std::string& origin) {
   for (const nlohmann::json& file : named)
     flags += " --plugin " + shell_quote(file.is_string() ? file.get<std::string>() : json_text(file));
   fail(ErrorCode::kUsage, "{} uses a plugin, which is loaded only on request; if you trust it, add{}", origin, flags);
+}
+
+std::vector<LayerSpec> layers_with_models(const std::vector<LayerSpec>& layers) {
+  std::vector<LayerSpec> found;
+  for (const LayerSpec& spec : layers) {
+    if (spec.texts.contains("model")) found.push_back(spec);
+    for (const auto& [key, list] : spec.lists) std::ranges::copy(layers_with_models(list), std::back_inserter(found));
+  }
+  return found;
 }
 
 void download_if_unpinned(const std::string& name) {

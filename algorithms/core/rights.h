@@ -8,6 +8,8 @@
 
 namespace agon {
 
+struct LayerSpec;
+
 /// Holds a setting that lets agon read files outside a dataset's folder.
 struct DataRight {
   std::string assignment;  ///< such as "data.follow_links=true"
@@ -30,5 +32,8 @@ void download_if_unpinned(const std::string& name);
 
 /// Calls download_if_unpinned() for the models that the assignments `by_caller` have put into `settings`.
 void download_assigned_models(const Settings& settings, const std::vector<std::string>& by_caller);
+
+/// Returns the layers that name a pretrained model, in a list and in those nested in it.
+std::vector<LayerSpec> layers_with_models(const std::vector<LayerSpec>& layers);
 
 }  // namespace agon

@@ -4,7 +4,7 @@
 #include <algorithm>
 
 #include "algorithms/federated/scheduling.h"
-#include "engine/nn/graph/batched_model.h"
+#include "engine/distributed/local_replicas.h"
 
 namespace agon {
 namespace {
@@ -59,13 +59,14 @@ RoundGans::RoundGans(TrainContext& context, Route route, bool restarts, double c
           gan_.add_discriminator(Place::kServer, {.name = "average discriminator", .trains = false});
   }
   if (chunk_size_ == 0) return;
-  stored_ = {gan_.add_generator(Place::kWorkers, {.name = "generators at rest", .trains = false}),
-             gan_.add_discriminator(Place::kWorkers, {.name = "discriminators at rest", .trains = false})};
+  stored_ = {
+      gan_.add_generator(Place::kWorkers, {.name = "generators at rest", .trains = false, .is_shared = true}),
+      gan_.add_discriminator(Place::kWorkers, {.name = "discriminators at rest", .trains = false, .is_shared = true})};
   context.state().add("trained until", trained_until_, 0, INT32_MAX);
 }
 
 GanModelOptions RoundGans::model_options() const {
-  if (chunk_size_ == 0) return {};
+  if (chunk_size_ == 0) return {.is_shared = has_rounds()};
   return {.replicas = std::min(chunk_size_, std::ssize(context_.membership().local_workers())),
           .lifetime = StateRegistry::Lifetime::kIteration};
 }
@@ -91,9 +92,9 @@ void RoundGans::train_in_chunks() {
   const auto train_chunk = [&] {
     G_.copy_from(stored_->generators);
     D_.copy_from(stored_->discriminators);
-    for (const Model& model : {G_, D_}) model.batched().optimizer().reset();
+    for (const Model& model : {G_, D_}) model.reset_optimizer();
     for (int64_t i = trained_until_ + 1; i <= now; ++i) {
-      for (const Model& model : {G_, D_}) model.batched().optimizer().follow_schedule(context_.schedule().position(i));
+      for (const Model& model : {G_, D_}) LocalReplicas(model).follow_schedule(context_.schedule().position(i));
       world.rng().with_iteration(i, [&] { gan_.train(G_, D_); });
     }
     stored_->generators.copy_from(G_);
@@ -109,7 +110,7 @@ void RoundGans::end_round(const std::function<void(const Model&, bool)>& mix) {
       const Model& models = are_generators ? generators() : discriminators();
       mix(models, are_generators);
       // Workers that have received no model reset their optimizers too.
-      if (optimizer_state_ == OptimizerState::kReset && !stored_) models.batched().optimizer().reset();
+      if (optimizer_state_ == OptimizerState::kReset && !stored_) models.reset_optimizer();
     }
   });
 }

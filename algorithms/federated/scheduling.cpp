@@ -41,8 +41,8 @@ std::vector<int64_t> select_clients(ScheduleKind kind, double fraction, int64_t 
 Schedule::Schedule(TrainContext& context)
     : kind_(context.settings().get<ScheduleOptions>().kind),
       fraction_(context.settings().get<ScheduleOptions>().client_fraction),
-      links_(*context.gan().links),
-      floor_(context, selected_count(fraction_, context.gan().workers)) {
+      links_(*context.workload().links),
+      floor_(context, selected_count(fraction_, context.workload().workers)) {
   if (kind_ == ScheduleKind::kAll && fraction_ < 1)
     fail(ErrorCode::kUsage,
          "algorithm.client_fraction is {}, but algorithm.schedule is \"all\"; set it to \"round-robin\", "
@@ -94,13 +94,13 @@ std::vector<int64_t> balanced_sample(double fraction, const std::vector<int64_t>
 BalancedSchedule::BalancedSchedule(TrainContext& context, double fraction)
     : context_(context),
       fraction_(fraction),
-      floor_(context, selected_count(fraction, context.gan().workers)),
-      turns_(static_cast<size_t>(context.gan().workers)) {
+      floor_(context, selected_count(fraction, context.workload().workers)),
+      turns_(static_cast<size_t>(context.workload().workers)) {
   context.state().add_per_worker("turns", turns_);
   context.state().add(
       "devices", [this] { return nlohmann::json(clients_); },
       [this](const UntrustedJson& saved) {
-        clients_ = saved.worker_ids(context_.gan().workers);
+        clients_ = saved.worker_ids(context_.workload().workers);
         std::ranges::sort(clients_);
       });
   begin(next(1));

@@ -6,11 +6,11 @@
 namespace agon {
 
 TurnFloor::TurnFloor(TrainContext& context, int64_t per_round)
-    : context_(context), first_window_((context.gan().workers + per_round - 1) / per_round) {
+    : context_(context), first_window_((context.workload().workers + per_round - 1) / per_round) {
   if (first_window_ == 1) return;  // Every worker trains in every round.
-  const int64_t workers = context.gan().workers;
+  const int64_t workers = context.workload().workers;
   const char* const key = "algorithm.turn_floor";
-  const bool has_sites = !context.gan().count_scales.empty();
+  const bool has_sites = context.has_sites();
   if (has_sites || !context.settings().has(key) || context.settings().text(key) == "always")
     last_turns_.resize(workers);
   context.state().add_optional(

@@ -1,159 +1,101 @@
-// The algorithm registry, and the code around every iterate().
+// What an Algorithm adds to a Program: the networks of its settings, the generator's EMA, and the teacher.
 #include "algorithms/core/algorithm.h"
 
 #include "algorithms/core/options.h"
 #include "algorithms/core/registry.h"
+#include "algorithms/gan/pretrained.h"
 #include "algorithms/gan/teacher_trainer.h"
-#include "engine/comm/communicator.h"
-#include "engine/distributed/replicas.h"
+#include "algorithms/train/program_networks.h"
 #include "engine/distributed/training_loop.h"
-#include "engine/text.h"
 
 namespace agon {
 namespace {
 
-std::map<std::string, AlgorithmKind>& registry() {
-  static std::map<std::string, AlgorithmKind> kinds;
-  return kinds;
-}
-
-constinit const AlgorithmKind* main_kind = nullptr;
-
-/// Records in the World, for the duration of a scope, whether a Program's constructor or one of its methods is running.
-class RunningCode {
+/// Keeps the exponential moving average of the generators, for generator.ema_decay.
+class GeneratorEma final : public AddOn {
  public:
-  RunningCode(TrainContext& context, TrainingLoop::ProgramCode code) : loop_(context.world().loop()) {
-    if (context.gan().is_program) loop_.program_code = code;
+  GeneratorEma(TrainContext& context, const BatchedModel& original)
+      : average(context.add_model(kName, original.shared_network(), {.trains = false},
+                                  original.on_server() ? Place::kServer : Place::kWorkers,
+                                  context.membership().local_workers())),
+        context_(context),
+        original_(original),
+        ema_(average.batched(), original, context.config().generator.ema_decay, context.gan().burn_in()) {
+    if (OwnState& own = context.world().loop().own_state; own.has(original))
+      own.add_model(kName, average.batched(), &original);
   }
-  ~RunningCode() { loop_.program_code = TrainingLoop::ProgramCode::kNone; }
-  RunningCode(const RunningCode&) = delete;
+
+  void iterate() override {
+    const int64_t iteration = context_.world().iteration();
+    ema_.update(original_,
+                context_.gan().burn_in().iterations > 0 ? context_.schedule().position(iteration) : iteration);
+  }
+
+  const Model average;
 
  private:
-  TrainingLoop& loop_;
+  static constexpr const char* kName = "average of generators";
+
+  const TrainContext& context_;
+  const BatchedModel& original_;
+  Ema ema_;
+};
+
+class GanNetworks final : public ProgramNetworks {
+ public:
+  GanNetworks(TrainContext& context, const Model& generators) : context_(context), gan_(context.gan()) {
+    generator_models = {generators};
+    if (context.config().generator.ema_decay > 0 && !algorithm_of(context.settings()).keeps_own_ema) {
+      auto ema = std::make_unique<GeneratorEma>(context, generators.batched());
+      generator_models = {ema->average};
+      add_ons.push_back(std::move(ema));
+    }
+    if (gan_.teacher) add_ons.push_back(std::make_unique<TeacherTrainer>(context));
+  }
+
+  const GeneratorSpec* generator() const override { return &gan_.generator; }
+  std::vector<std::shared_ptr<const Network>> trained() const override {
+    return {gan_.generator.network, gan_.discriminator};
+  }
+  /// Gives the label embedding an entry of its own, as the MD-GAN paper leaves it out.
+  std::map<std::string, int64_t> parameter_counts() const override {
+    std::map<std::string, int64_t> counts = ProgramNetworks::parameter_counts();
+    counts["embedding"] = gan_.generator.network->table_parameters();
+    counts["generator"] -= counts["embedding"];
+    return counts;
+  }
+  std::string fingerprint() const override {
+    return fmt::format("; generator {}{}; discriminator {}", gan_.generator.network->fingerprint(),
+                       gan_.teacher ? "; teacher" : "", gan_.discriminator->fingerprint());
+  }
+
+  const Network& network_named(const std::string& name) const override {
+    return name == "generator" ? *gan_.generator.network : *gan_.discriminator;
+  }
+  bool is_named(const BatchedModel& model, const std::string& name) const override {
+    return &model.network() == &network_named(name);
+  }
+  LoadedWeights read_initial_weights(const std::string& name, WarningKinds& warnings) const override {
+    return read_matching_weights(context_, network_named(name), warnings);
+  }
+
+  int64_t last_start() const override { return gan_.backbone_start; }
+  int64_t cached_bytes_per_sample() const override { return gan_.cached_bytes_per_sample(); }
+
+ private:
+  const TrainContext& context_;
+  const GanConfig& gan_;
 };
 
 }  // namespace
 
-std::unique_ptr<Algorithm> make_algorithm(TrainContext& context) {
-  const std::string name = context.config().algorithm.name;
-  std::unique_ptr<Algorithm> algorithm;
-  try {
-    const RunningCode running(context, TrainingLoop::ProgramCode::kConstructor);
-    algorithm = algorithm_kind(name).make(context);
-  } catch (const Error&) {
-    throw;
-  } catch (const std::bad_alloc&) {
-    throw;
-  } catch (const std::exception& error) {
-    fail(ErrorCode::kRun, "algorithm \"{}\": its constructor threw \"{}\"", name, error.what());
-  } catch (...) {
-    fail(ErrorCode::kRun, "algorithm \"{}\": its constructor threw an exception not derived from std::exception", name);
-  }
-  algorithm->init_ema();
-  if (context.gan().teacher) algorithm->teacher_ = std::make_unique<TeacherTrainer>(context);
-  return algorithm;
-}
+ProgramFactory::ProgramFactory(std::unique_ptr<Algorithm> (*function)(TrainContext&))
+    : function_(function), uses_gan_(true) {}
 
-Algorithm::Algorithm(TrainContext& context) : world(context.world()), context_(context) {}
-Algorithm::~Algorithm() = default;
+Algorithm::Algorithm(TrainContext& context) : Program(context) { context.gan(); }
 
-/// Creates the EMA of eval_generators() if generator.ema_decay is set, unless the algorithm keeps its own.
-void Algorithm::init_ema() {
-  const double decay = context_.config().generator.ema_decay;
-  if (decay == 0 || context_.gan().is_program || algorithm_of(context_.settings()).keeps_own_ema) return;
-  const BatchedModel& original = eval_generators().batched();
-  BatchedModel& average =
-      context_
-          .add_model("average of generators", original.shared_network(), {.trains = false},
-                     original.on_server() ? Place::kServer : Place::kWorkers, workers().local_workers())
-          .batched();
-  ema_ = std::make_unique<Ema>(average, original, decay, context_.gan().burn_in());
-}
-
-int64_t Algorithm::num_generators() const {
-  return eval_generators().batched().on_server() ? 1 : std::ssize(workers().owners());
-}
-
-GeneratorWeights Algorithm::generator_weights(int64_t index) const {
-  const BatchedModel& model = ema_ ? ema_->average() : eval_generators().batched();
-  if (!model.on_server()) return fetch_model(world, model, workers().owners()[index]);
-  if (!world.is_server()) return {};
-  return {model.replica_weights(0), model.replica_state(0)};
-}
-
-GeneratorWeights Algorithm::teacher_weights() const { return teacher_ ? teacher_->weights() : GeneratorWeights(); }
-
-void Algorithm::run_iteration() {
-  call("iterate()", [&] {
-    const int64_t position = context_.schedule().position(world.iteration());
-    context_.state().follow_schedule(position);
-    // An iteration that a failed worker has interrupted may have left gradients behind.
-    for (const Model& model : world.loop().models) model.impl().has_gradients = false;
-    iterate();
-    if (const Model* model = world.loop().with_gradients())
-      fail(ErrorCode::kUsage, "the {} has gradients from backward(), which a checkpoint does not hold; step() it",
-           model->impl().name());
-    if (ema_)
-      ema_->update(eval_generators().batched(), context_.gan().burn_in().iterations > 0 ? position : world.iteration());
-    if (teacher_) teacher_->iterate();
-  });
-}
-
-void Algorithm::call(const char* method, const std::function<void()>& code) {
-  const auto fail_in_method = [&](ErrorCode error, const std::string& reason) {
-    fail(error, "algorithm \"{}\", {} at iteration {}: {}", context_.config().algorithm.name, method, world.iteration(),
-         reason);
-  };
-  try {
-    const RunningCode running(context_, TrainingLoop::ProgramCode::kMethod);
-    code();
-  } catch (const Evicted&) {
-    throw;
-  } catch (const Error& error) {
-    if (error.code() != ErrorCode::kUsage) throw;
-    fail_in_method(ErrorCode::kUsage, error.what());
-  } catch (const std::bad_alloc&) {
-    throw;
-  } catch (const std::exception& error) {
-    fail_in_method(ErrorCode::kRun, fmt::format("threw \"{}\"", error.what()));
-  } catch (...) {
-    fail_in_method(ErrorCode::kRun, "threw an exception not derived from std::exception");
-  }
-}
-
-AlgorithmRegistration::AlgorithmRegistration(AlgorithmKind kind) {
-  const auto [entry, is_new] = registry().emplace(kind.name, kind);
-  if (!is_new) entry->second.make = nullptr;  // duplicate name: algorithm_kind() reports it
-}
-
-void set_main_program(AlgorithmKind kind) {
-  registry() = {{kind.name, kind}};
-  main_kind = &registry().begin()->second;
-}
-
-const AlgorithmKind* main_program() { return main_kind; }
-
-const std::map<std::string, AlgorithmKind>& algorithm_kinds() { return registry(); }
-
-const AlgorithmKind& algorithm_kind(const std::string& name) {
-  const auto found = registry().find(name);
-  if (found != registry().end()) {
-    if (!found->second.make) fail(ErrorCode::kUsage, "two algorithms are named \"{}\"; rename yours", name);
-    return found->second;
-  }
-  const std::string shown = name.substr(0, 100);  // The name may come from a foreign file.
-  if (main_kind)
-    fail(ErrorCode::kUsage, "expected the algorithm \"{}\", the only one of this program, got \"{}\"", main_kind->name,
-         shown);
-  std::vector<std::string> names;
-  for (const auto& [known, kind] : registry()) names.push_back(known);
-  fail(ErrorCode::kUsage,
-       "unknown algorithm \"{}\"; did you mean \"{}\"? Available: {}. A run of another program needs that program",
-       shown, nearest(shown, names), format_list(names));
-}
-
-const AlgorithmKind& algorithm_of(const Settings& settings) {
-  return algorithm_kind(config_of(settings).algorithm.name);
+std::shared_ptr<ProgramNetworks> Algorithm::describe_networks() {
+  return std::make_shared<GanNetworks>(context(), eval_generators());
 }
 
 }  // namespace agon

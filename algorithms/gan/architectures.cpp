@@ -1,6 +1,8 @@
 // Built-in architectures from the papers, as the same layer lists that a TOML file can give.
 // "heads" is the discriminator's number of outputs: 1 real/fake, and one per class for an ACGAN.
 #include "algorithms/gan/architectures.h"
+#include "algorithms/core/options.h"
+#include "engine/nn/graph/layer_list.h"
 
 #include <nlohmann/json.hpp>
 
@@ -207,6 +209,26 @@ const Architecture& architecture(const std::string& name) {
     names.push_back(candidate.name);
   }
   fail(ErrorCode::kUsage, "unknown network \"{}\"; did you mean \"{}\"?", name, nearest(name, names));
+}
+
+/// Returns `layers` with each string that has named options ("=") or several layers (";") expanded into tables.
+static nlohmann::json with_options_in_tables(const nlohmann::json& layers, const std::string& network) {
+  nlohmann::json list = nlohmann::json::array();
+  for (size_t i = 0; const nlohmann::json& entry : layers) {
+    const std::string where = fmt::format("{}.layers[{}]", network, i++);
+    if (entry.is_string() && entry.get<std::string>().find_first_of("=;") != std::string::npos)
+      std::ranges::copy(layer_tables(entry, where), std::back_inserter(list));
+    else
+      list.push_back(entry);
+  }
+  return list;
+}
+
+nlohmann::json layer_list(const Settings& settings, const std::string& network) {
+  const RunConfig::Model& model = config_of(settings).model(network);
+  if (!model.layers.empty()) return with_options_in_tables(model.layers, network);
+  const Architecture& named = architecture(model.net);
+  return parse_json(network == "generator" ? named.generator : named.discriminator);
 }
 
 }  // namespace agon

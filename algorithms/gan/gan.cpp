@@ -3,7 +3,7 @@
 #include <numeric>
 
 #include "algorithms/core/registry.h"
-#include "engine/autograd/tape.h"
+#include "engine/distributed/training_loop.h"
 #include "engine/io/checksum.h"
 #include "engine/nn/graph/frozen_backbone.h"
 
@@ -59,6 +59,9 @@ Model Gan::add_model(const std::string& kind, std::shared_ptr<const Network> net
   if (name.empty()) registered_name = place == Place::kServer ? kind : kind + "s";
   const Model added = context_.add_model(registered_name, std::move(network), model, place, owners, options.lifetime);
   if (place == Place::kWorkers && local_count < options.replicas) added.batched().set_replicas(local_count);
+  const bool stays_with_worker = options.lifetime == StateRegistry::Lifetime::kRun && context_.state().allows_rejoin();
+  if (place == Place::kWorkers && stays_with_worker && !options.is_shared)
+    context_.world().loop().own_state.add_model(registered_name, added.batched());
   return added;
 }
 

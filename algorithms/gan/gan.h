@@ -16,6 +16,9 @@ struct GanModelOptions {
   bool trains = true;    ///< false: it only holds weights, or makes forward passes
   int64_t replicas = 0;  ///< the most replicas that this process holds at a time; 0: one for each local worker
   StateRegistry::Lifetime lifetime = StateRegistry::Lifetime::kRun;
+  /// Makes a model of the workers shared from the start, and not only once a collective has sent it. A worker that
+  /// joins then always gets a copy of another's.
+  bool is_shared = false;
 };
 
 /// Configures Gan::generate().

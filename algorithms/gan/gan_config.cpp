@@ -5,11 +5,13 @@
 #include <nlohmann/json.hpp>
 #include <numeric>
 
-#include "algorithms/core/algorithm.h"
+#include "algorithms/core/context.h"
 #include "algorithms/core/data_shape.h"
 #include "algorithms/core/options.h"
 #include "algorithms/core/registry.h"
+#include "algorithms/core/rights.h"
 #include "algorithms/gan/make_gan_config.h"
+#include "algorithms/train/plan.h"
 #include "engine/nn/graph/frozen_backbone.h"
 #include "engine/nn/graph/init.h"
 #include "engine/nn/graph/layer_list.h"
@@ -157,21 +159,6 @@ std::shared_ptr<const TeacherConfig> teacher_config(const Settings& settings, co
   return std::make_shared<const TeacherConfig>(TeacherConfig{task, task.network("teacher"), steps, batch});
 }
 
-/// Returns each class's fraction of the training data, or nothing if the labels are unknown. The fractions are rounded
-/// to two digits, because they are published in the generator's file.
-std::vector<double> class_frequencies(const DataShape& data) {
-  std::vector<double> counts(data.classes);
-  for (size_t n = 0; n < data.workers.size(); ++n)
-    for (size_t y = 0; y < counts.size(); ++y)
-      counts[y] += static_cast<double>(data.workers[n].at(y)) * (data.count_scales.empty() ? 1 : data.count_scales[n]);
-  if (data.workers.empty())
-    for (const int32_t label : data.labels) ++counts[label];
-  const double total = std::accumulate(counts.begin(), counts.end(), 0.0);
-  if (total == 0) return {};
-  for (double& count : counts) count = parse_double(fmt::format("{:.2g}", count / total));
-  return counts;
-}
-
 /// Throws Error(kUsage) if custom `layers` do not read the attributes that are their condition.
 void check_reads_condition(const nlohmann::json& layers, const char* network, const GeneratorSpec& spec) {
   if (!spec.annotations.attributes.empty() && json_text(layers).find("\"condition\"") == std::string::npos)
@@ -266,29 +253,11 @@ void check_fits_classes(const Network& network, int64_t classes, const Generator
 
 }  // namespace
 
-std::vector<LayerSpec> layers_with_models(const std::vector<LayerSpec>& layers) {
-  std::vector<LayerSpec> found;
-  for (const LayerSpec& spec : layers) {
-    if (spec.texts.contains("model")) found.push_back(spec);
-    for (const auto& [key, list] : spec.lists) std::ranges::copy(layers_with_models(list), std::back_inserter(found));
-  }
-  return found;
-}
-
 GanConfig make_gan_config(const Settings& settings, const DataShape& data) {
   const int64_t classes = is_conditional(settings, data.classes) ? data.classes : 0;
   const RunConfig& config = config_of(settings);
-  GanConfig gan{.precision = config.run.precision,
-                .batch = config.algorithm.batch_size,
-                .local_steps = config.algorithm.local_steps,
-                .workers = config.world.workers,
-                .seed = config.run.seed};
-  gan.links = std::make_shared<LinkSimulator>(config.sim, gan.workers, gan.seed);
-  gan.is_program = algorithm_of(settings).is_program;
-  if (gan.is_program) {  // A Program builds its own networks, and needs only the description of the data.
-    gan.generator = {data};
-    return gan;
-  }
+  GanConfig gan{workload_of(settings)};
+  gan.local_steps = config.algorithm.local_steps;
   const auto model_options = [&](const char* network, uint32_t stream) {
     OptimizerOptions optimizer = config.model(network).optimizer;
     optimizer.schedule.iterations = iterations_of(settings);
@@ -337,7 +306,6 @@ int64_t model_owners(const Settings& settings) {
 }
 
 double teacher_flops(const Settings& settings, const DataShape& data) {
-  if (algorithm_of(settings).is_program) return 0;
   const auto teacher = teacher_config(settings, data);
   if (!teacher) return 0;
   const PassFlops pass = count_flops(teacher->network, teacher->batch);
@@ -345,27 +313,39 @@ double teacher_flops(const Settings& settings, const DataShape& data) {
          (pass.forward + pass.backward[static_cast<int>(Grads::kParams)]);
 }
 
-std::vector<double> GanConfig::sample_counts(const std::vector<int64_t>& list) const {
-  std::vector<double> counts;
-  for (int64_t worker : list) counts.push_back(static_cast<double>(shard_sizes[worker]) * count_scale(worker));
-  return counts;
+FlopEstimate estimate_flops(const Settings& settings, const DataShape& data) {
+  Settings without_teacher = settings;
+  without_teacher.set_integer("teacher.steps", 0);
+  FlopEstimate flops = extrapolate_flops(without_teacher, data);
+  flops.once += teacher_flops(settings, data);
+  return flops;
 }
 
-double GanConfig::mean_shard_size() const {
-  double total = 0;
-  for (int64_t worker = 0; worker < workers; ++worker) total += std::round(sample_counts({worker}).front());
-  return std::floor(total / static_cast<double>(workers));
+const GanConfig& TrainContext::gan() const {
+  if (gan_) return *gan_;
+  if (!algorithm_of(settings_).make.uses_gan())
+    fail(ErrorCode::kUsage,
+         "a Program has no settings for networks; derive it from Algorithm to use Gan, or else read workload()");
+  const auto gan = std::make_shared<GanConfig>(make_gan_config(settings_, *data_));
+  static_cast<Workload&>(*gan) = workload_;
+  shards_->split_off_conditions(gan->generator.condition_channels);
+  shards_->add_column(Column::kMasks, gan->generator);
+  shards_->add_normalized_attributes(gan->generator);
+  gan_ = gan;
+  return *gan_;
 }
+
+void TrainContext::set_label_weights(std::vector<double> weights) {
+  gan();
+  gan_->generator.label_weights = std::move(weights);
+}
+
+std::shared_ptr<const Network> GanConfig::part_without_backbone() const { return split ? split->beside : nullptr; }
 
 int64_t GanConfig::cached_bytes_per_sample() const {
   const int64_t bytes = split ? split->feature_floats() * int64_t{sizeof(float)} : 0;
   const double samples = std::accumulate(shard_sizes.begin(), shard_sizes.end(), 0.0);
   return samples * static_cast<double>(bytes) <= static_cast<double>(feature_cache) ? bytes : 0;
-}
-
-int64_t epoch_iterations(double mean_shard, double epochs, int64_t batch) {
-  if (epochs == 0) return 0;
-  return std::max<int64_t>(1, static_cast<int64_t>(mean_shard * epochs / static_cast<double>(batch)));
 }
 
 }  // namespace agon

@@ -9,6 +9,7 @@
 namespace agon {
 
 struct DataShape;
+struct FlopEstimate;
 
 /// Describes the teacher of a run; see TeacherTrainer.
 struct TeacherConfig {
@@ -28,8 +29,7 @@ GanConfig make_gan_config(const Settings& settings, const DataShape& data);
 int64_t model_owners(const Settings& settings);
 /// Returns the FLOPs with which all workers together train the teacher of a run, or 0 if it has none.
 double teacher_flops(const Settings& settings, const DataShape& data);
-
-/// Returns the layers that name a pretrained model, in a list and in those nested in it.
-std::vector<LayerSpec> layers_with_models(const std::vector<LayerSpec>& layers);
+/// Works like extrapolate_flops(), but counts all rounds of the teacher.
+FlopEstimate estimate_flops(const Settings& settings, const DataShape& data);
 
 }  // namespace agon

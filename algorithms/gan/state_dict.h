@@ -6,6 +6,7 @@
 #include <vector>
 
 #include "algorithms/generator/generator.h"
+#include "algorithms/train/program_networks.h"
 #include "engine/nn/graph/torch_layout.h"
 
 namespace agon {
@@ -21,13 +22,6 @@ struct StateDict {
   std::shared_ptr<const Network> network = {};  ///< the network that the tensors belong to; null if unknown
   GeneratorSpec spec = {};             ///< with `network`: the generator of its run, for the classes and attributes
   ClassifierOutputs classifiers = {};  ///< those of `network`
-};
-
-/// Holds what load_state_dict() has loaded.
-struct LoadedWeights {
-  std::vector<float> values;          ///< all parameters, followed by the state (buffers); NaN where nothing was loaded
-  std::string summary;                ///< the origin, and how many parameters were loaded
-  std::vector<std::string> warnings;  ///< what was not loaded, and what was changed
 };
 
 /// Returns the tensors of `file` that belong to `network`, "generator" or "discriminator", converted to float32: those

@@ -3,7 +3,9 @@
 #include <algorithm>
 
 #include "algorithms/core/options.h"
+#include "algorithms/generator/teacher.h"
 #include "engine/distributed/collectives.h"
+#include "engine/distributed/replicas.h"
 
 namespace agon {
 namespace {
@@ -91,8 +93,17 @@ void TeacherTrainer::run_round(int64_t round) {
                        average_, MessageKind::kTeachers, {.precision = Precision::kBf16});
 }
 
+void TeacherTrainer::broadcast() {
+  received_ = weights();
+  broadcast_weights(context_.world(), *config_.network, received_);
+}
+
+void TeacherTrainer::attach_to(Generator& generator) const {
+  generator.set_teacher(std::make_shared<Teacher>(context_.device(), config_.task, weights()));
+}
+
 GeneratorWeights TeacherTrainer::weights() const {
-  if (!context_.world().is_server()) return {};
+  if (!context_.world().is_server()) return received_;
   return {average_.replica_weights(0), average_.replica_state(0)};
 }
 

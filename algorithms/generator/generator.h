@@ -14,6 +14,9 @@ namespace agon {
 class Dataset;
 class Teacher;
 
+/// Names the teacher's file, which lies beside that of its generator.
+inline constexpr const char* kTeacherFile = "teacher.safetensors";
+
 /// Writes the condition [H, W, channels] of sample number `index`, on the host.
 using ConditionSource = std::function<void(int64_t index, float* condition)>;
 
@@ -69,6 +72,8 @@ class Generator {
   /// mixture start with "members.0.", "members.1.", ..., and its weights are in the metadata entry "mixture". It holds
   /// the rounded_statistics() of the attributes.
   void save(const std::string& path) const;
+  /// Calls save(), and first writes the teacher, if there is one, into the same folder.
+  void save_with_teacher(const std::string& path) const;
   /// Atomically writes an ONNX model, with further `metadata`. Throws Error(kUsage) if ONNX cannot hold it.
   ///
   /// Inputs, each only if the generator takes it:

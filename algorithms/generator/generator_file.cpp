@@ -221,6 +221,11 @@ void Generator::save(const std::string& path) const {
   write_model_file(path, FileKind::kGenerator, *spec_.network, members, metadata);
 }
 
+void Generator::save_with_teacher(const std::string& path) const {
+  if (teacher_) teacher_->save(Folder(std::filesystem::path(path).parent_path()) / kTeacherFile, spec_.provenance);
+  save(path);
+}
+
 void Generator::save_onnx(const std::string& path, const std::map<std::string, std::string>& metadata) const {
   OnnxGraph graph;
   const OnnxShapes shapes = onnx_shapes(spec_.network, weights());

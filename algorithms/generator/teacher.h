@@ -5,13 +5,11 @@
 #include <string>
 #include <vector>
 
+#include "algorithms/generator/generator.h"
 #include "algorithms/generator/supervised.h"
 #include "engine/nn/graph/batched_model.h"
 
 namespace agon {
-
-/// Names the teacher's file, which lies beside that of its generator.
-constexpr const char* kTeacherFile = "teacher.safetensors";
 
 /// Labels images with a network that the workers have trained on their real data. Inference only.
 class Teacher {

@@ -16,6 +16,7 @@
 #include "algorithms/metrics/extractor.h"
 #include "algorithms/metrics/metrics.h"
 #include "algorithms/metrics/scores.h"
+#include "algorithms/metrics/train_distance.h"
 #include "engine/config/settings.h"
 
 namespace agon {
@@ -79,22 +80,15 @@ struct EvaluationScope {
 
 /// Scores generators against real data, in the same way for every algorithm. Reported scores use the held-out split if
 /// there is one; model selection uses only training data.
-class Evaluator {
+class Evaluator final : public TrainDistance {
  public:
-  /// Holds one feature vector per sample: the extractor's features for images, the coordinates for points.
-  struct Features {
-    int64_t count = 0;
-    int64_t width = 0;
-    std::vector<float> values;  ///< [count, width]
-  };
-
   /// Reads the `eval.*` keys, loads or trains the feature extractor, computes the statistics of the real data and runs
   /// the sanity check of find_unreliable(). This is slow: construct one per run. `on_progress` and `fallback_folder`
   /// are as in cached_extractor().
   Evaluator(std::shared_ptr<Device> device, const Settings& settings, const DataSource& data,
             const ExtractorCallback& on_progress = {}, const std::string& fallback_folder = "",
             EvaluationScope scope = {});
-  ~Evaluator();
+  ~Evaluator() override;
 
   /// Scores `eval.samples` generated images (quantized to 8 bits) or points. Noise and labels depend only on `seed` and
   /// `iteration`; labels follow the class frequencies of the training data.
@@ -110,12 +104,9 @@ class Evaluator {
   /// Returns true if train_distance() is available and reliable. features(), empty_features() and train_distance() may
   /// be called only in that case.
   bool has_train_distance() const;
-  /// Returns the features of `eval.samples` samples, drawn as in evaluate().
-  Features features(Generator& generator, uint64_t seed, uint64_t iteration);
-  /// Returns the count and width of features(), without values.
-  Features empty_features() const;
-  /// Returns the Frechet distance between `features` and the training data, or NaN if a value is not finite.
-  double train_distance(const Features& features) const;
+  Features features(Generator& generator, uint64_t seed, uint64_t iteration) override;
+  Features empty_features() const override;
+  double train_distance(const Features& features) const override;
 
   /// Returns the statistics of the real features that `fd` compares with. Requires extractor().
   const FeatureStatistics& real_statistics() const;

@@ -20,11 +20,11 @@ inline double student_within(double t, int64_t dof) {
   return odd ? 2 / std::numbers::pi * (angle + std::sin(angle) * sum) : std::sin(angle) * sum;
 }
 
-/// Returns the critical value of a two-sided 95% confidence interval: the t for which student_within() is 0.95.
-inline double student_radius(int64_t dof) {
+/// Returns the critical value of a two-sided confidence interval: the t for which student_within() is `level`.
+inline double student_radius(int64_t dof, double level = 0.95) {
   double t = 0;  // found by bisection
   for (double step = 8; step > 1e-9; step /= 2)
-    if (student_within(t + step, dof) < 0.95) t += step;
+    if (student_within(t + step, dof) < level) t += step;
   return t;
 }
 

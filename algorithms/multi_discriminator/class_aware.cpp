@@ -5,8 +5,7 @@
 #include <numeric>
 
 #include "algorithms/gan/aggregation.h"
-#include "engine/autograd/tape.h"
-#include "engine/distributed/batch.h"
+#include "engine/distributed/local_replicas.h"
 
 namespace agon {
 namespace {

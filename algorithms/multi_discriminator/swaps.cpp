@@ -4,7 +4,6 @@
 
 #include "algorithms/core/options.h"
 #include "algorithms/federated/turn_floor.h"
-#include "engine/nn/graph/batched_model.h"
 
 namespace agon {
 namespace {
@@ -71,7 +70,7 @@ void Swaps::exchange(const Model& D) {
   // With fewer discriminators than workers, they move to a new random subset of the workers.
   if (discriminators_ < context_.gan().workers) {
     context_.state().migrate(D.batched(), sample_owners(count), options_.optimizer_state == OptimizerState::kTransfer);
-    if (options_.optimizer_state == OptimizerState::kReset) D.batched().optimizer().reset();
+    if (options_.optimizer_state == OptimizerState::kReset) D.reset_optimizer();
     return;
   }
   world.exchange(D, options_.kind, options_.optimizer_state);

@@ -53,6 +53,9 @@ class Swaps {
   int64_t discriminators() const { return discriminators_; }
   /// Returns the maximum number of discriminators in this process, or 0 for one per local worker.
   int64_t max_local() const { return max_local_; }
+  /// Returns the options for Gan::add_discriminator(). With them, a worker that joins before the first swap gets a copy
+  /// of another's discriminator.
+  GanModelOptions model_options() const { return {.replicas = max_local_, .is_shared = period_ > 0}; }
 
   /// Returns whether another E epochs have passed, given that a worker trains once every `iterations_per_step`
   /// iterations.

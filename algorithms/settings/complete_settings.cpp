@@ -3,9 +3,7 @@
 #include <algorithm>
 #include <optional>
 
-#include "algorithms/core/algorithm.h"
 #include "algorithms/core/options.h"
-#include "algorithms/core/registry.h"
 #include "engine/parts.h"
 
 namespace agon {
@@ -33,7 +31,6 @@ bool is_automatic(const Settings& settings, const std::string& network) {
 }
 
 bool needs_auto_config(const Settings& settings) {
-  if (algorithm_of(settings).is_program) return false;
   return config_of(settings).run.iterations.word == "auto" || is_automatic(settings, "generator") ||
          is_automatic(settings, "discriminator");
 }
@@ -55,7 +52,7 @@ Settings auto_config(Settings settings, const DataShape& data) {
 
 Settings convert_minutes(Settings settings, const DataShape& data) {
   set_site_workers(settings, data);
-  const bool is_budget = config_of(settings).run.minutes > 0 && !algorithm_of(settings).is_program;
+  const bool is_budget = config_of(settings).run.minutes > 0 && settings.has("run.tflop");
   return is_budget ? auto_rules_or_fail().convert_minutes(settings, data) : settings;
 }
 
@@ -65,7 +62,7 @@ std::optional<SizeChoice> size_for_budget(const Settings& settings, const DataSh
 
 std::vector<std::string> auto_config_warnings(const Settings& settings, const DataShape& data) {
   std::vector<std::string> warnings;
-  if (registered_rules && !algorithm_of(settings).is_program) warnings = registered_rules->warnings(settings, data);
+  if (registered_rules && settings.has("run.recipe")) warnings = registered_rules->warnings(settings, data);
   const std::vector<int64_t> sizes = sizes_of(data.workers);  // empty without sites
   const int64_t min_size = std::max<int64_t>(10, config_of(settings).algorithm.batch_size);
   if (const auto tiny = std::ranges::count_if(sizes, [&](int64_t size) { return size < min_size; }); tiny > 0)

@@ -4,14 +4,15 @@
 #include <nlohmann/json.hpp>
 #include <set>
 
-#include "algorithms/core/algorithm.h"
 #include "algorithms/core/options.h"
 #include "algorithms/core/plugins.h"
+#include "algorithms/core/program.h"
 #include "algorithms/core/registry.h"
 #include "algorithms/core/rights.h"
 #include "algorithms/metrics/evaluation.h"
 #include "algorithms/settings/presets.h"
 #include "algorithms/settings/upgrade_config.h"
+#include "engine/config/assignments.h"
 #include "engine/config/toml.h"
 #include "engine/text.h"
 #include "kernels/runtime/log.h"
@@ -19,28 +20,28 @@
 namespace agon {
 namespace {
 
-/// Returns the defaults of the keys that all algorithms have.
-Settings common_settings() {
+/// Returns the defaults of the keys that all algorithms have, with `algorithm` as that of algorithm.name if it is
+/// given.
+Settings common_settings(const AlgorithmKind* algorithm) {
   Settings settings;
   settings.declare(detail::run_options());
   settings.declare(evaluation_options());
-  if (main_program()) settings.declare({{"algorithm.name", to_toml(main_program()->name)}});
+  if (algorithm) settings.declare({{"algorithm.name", to_toml(algorithm->name)}});
   return settings;
 }
 
-/// Returns whether `key` configures the networks, the losses or the evaluation of the built-in algorithms.
+/// Returns whether `key` configures the networks, the losses or the budget of an Algorithm.
 bool is_for_built_in_gans(const std::string& key) {
   if (key.ends_with(".init_from")) return false;
-  for (const char* start : {"gan.", "generator.", "discriminator.", "teacher.", "eval.", "run.tflop", "run.recipe",
-                            "run.evaluate_every", "algorithm.local_steps"})
+  for (const char* start :
+       {"gan.", "generator.", "discriminator.", "teacher.", "run.tflop", "run.recipe", "algorithm.local_steps"})
     if (key.starts_with(start)) return true;
   return false;
 }
 
-/// Removes the keys that only the built-in algorithms use, such as gan.loss, unless the `program` declares them itself.
+/// Removes the keys that only an Algorithm uses, such as gan.loss, unless the `program` declares them itself.
 /// Throws Error(kUsage) if the program sets a default for a key that does not exist.
 void withdraw_keys(Settings& settings, const AlgorithmKind& program) {
-  settings.declare({{"run.evaluate_every", "0"}});
   for (const Settings::Option& option : std::vector(settings.options())) {
     const auto declares_it = [&](const Settings::Option& program_option) {
       return program_option.key == option.key && !program_option.description.empty();
@@ -62,9 +63,7 @@ void withdraw_keys(Settings& settings, const AlgorithmKind& program) {
 /// Error(kUsage) if the overrides give minutes together with another length.
 void apply_budget(Settings& settings, const Settings& base, const std::vector<std::string>& overrides) {
   const auto changed = [&](const char* key) { return settings.raw(key) != base.raw(key); };
-  const auto overridden = [&](const char* key) {
-    return std::ranges::any_of(overrides, [&](const std::string& assignment) { return assignment.starts_with(key); });
-  };
+  const auto overridden = [&](const char* key) { return assigns(overrides, key); };
   if (changed("run.minutes") && (overridden("run.tflop") || overridden("run.iterations")))
     fail(ErrorCode::kUsage, "expected one budget, got both --minutes and {}; remove one of them",
          overridden("run.tflop") ? "run.tflop" : "--iterations");
@@ -89,10 +88,12 @@ void apply_deadline(Settings& settings, const Settings& base) {
 
 /// Returns the defaults of all keys of `algorithm`.
 Settings default_settings(const AlgorithmKind& algorithm) {
-  Settings settings = common_settings();
-  if (algorithm.is_program) settings.declare({{"run.precision", to_toml("tf32")}});
-  settings.declare(algorithm.options);
-  if (algorithm.is_program) {
+  Settings settings = common_settings(main_program() ? &algorithm : nullptr);
+  if (algorithm.make.uses_gan()) {
+    settings.declare(algorithm.options);
+  } else {
+    settings.declare({{"run.precision", to_toml("tf32")}});
+    settings.declare(algorithm.options);
     withdraw_keys(settings, algorithm);
     settings.set_text("algorithm.name", algorithm.name);  // Sites get the keys that are set.
   }
@@ -103,7 +104,10 @@ Settings default_settings(const AlgorithmKind& algorithm) {
 /// Returns the common settings with only algorithm.name and run.plugins read from `texts` and `overrides`.
 Settings read_algorithm_and_plugins(const std::vector<TomlText>& texts, const std::vector<std::string>& overrides,
                                     const std::string& origin_of_overrides) {
-  Settings settings = common_settings();
+  // In a user's binary, a preset still means its built-in algorithm.
+  const bool has_preset =
+      std::ranges::any_of(texts, [](const TomlText& text) { return text.origin.starts_with("preset "); });
+  Settings settings = common_settings(has_preset ? nullptr : main_program());
   for (const TomlText& text : texts) {
     const nlohmann::json table = parse_toml(text.text, text.origin);
     for (const auto& [section, key] : {std::pair{"run", "plugins"}, {"algorithm", "name"}})
@@ -111,7 +115,7 @@ Settings read_algorithm_and_plugins(const std::vector<TomlText>& texts, const st
         settings.read_toml(fmt::format("{}.{} = {}", section, key, to_toml((*found)[key])), text.origin);
   }
   for (const std::string& assignment : overrides)
-    if (assignment.starts_with("algorithm.name") || assignment.starts_with("run.plugins"))
+    if (const std::string key = assigned_key(assignment); key == "algorithm.name" || key == "run.plugins")
       settings.set(assignment, origin_of_overrides);
   return settings;
 }
@@ -121,7 +125,9 @@ bool is_of_another_algorithm(const Settings& settings, const std::string& key) {
   const auto has_key = [&](const auto& named) {
     return std::ranges::count(named.second.options, key, &Settings::Option::key) > 0;
   };
-  return !settings.has(key) && std::ranges::any_of(algorithm_kinds(), has_key);
+  if (settings.has(key)) return false;
+  return std::ranges::any_of(algorithm_kinds(), has_key) ||
+         std::ranges::contains(detail::run_options(), key, &Settings::Option::key);
 }
 
 /// Says once that `key` is left out of the runs of `algorithm`. Settings are resolved many times, as in a sweep.
@@ -171,7 +177,7 @@ std::vector<std::string> applicable_overrides(const std::string& toml, const std
   check_plugins(early_settings, origin);
   const Settings settings = default_settings(algorithm_of(early_settings));
   std::erase_if(overrides, [&](const std::string& assignment) {
-    const std::string key = trimmed(assignment.substr(0, assignment.find('=')));
+    const std::string key = assigned_key(assignment);
     if (!is_of_another_algorithm(settings, key)) return false;
     note_left_out(key, origin_of_overrides, config_of(early_settings).algorithm.name);
     return true;
@@ -189,15 +195,15 @@ Settings resolve_upgraded(const std::string& toml, const std::string& origin, co
   read_texts(settings, texts, config_of(early_settings).algorithm.name);
   // A file that gives a budget and no iterations spends the budget, whatever the preset that it extends says.
   const nlohmann::json run = parse_toml(toml, origin).value("run", nlohmann::json::object());
-  const bool is_program = algorithm_of(early_settings).is_program;
-  if (!is_program && !run.contains("iterations") && (run.value("tflop", 0.0) > 0 || run.value("minutes", 0.0) > 0))
+  const bool has_budget = settings.has("run.tflop");
+  if (has_budget && !run.contains("iterations") && (run.value("tflop", 0.0) > 0 || run.value("minutes", 0.0) > 0))
     settings.set("run.iterations=auto");
   const Settings base = settings;
   for (const std::string& assignment : overrides) settings.set(assignment, origin_of_overrides);
-  if (is_program)
-    apply_deadline(settings, base);
-  else
+  if (has_budget)
     apply_budget(settings, base, overrides);
+  else
+    apply_deadline(settings, base);
   if (!loaded_plugins().empty()) settings.set("run.plugins=" + to_toml(loaded_plugins()));
   settings.set_missing_right(rights_error(ungranted_rights(settings, overrides), origin));
   return settings;

@@ -4,8 +4,8 @@
 #include <array>
 #include <nlohmann/json.hpp>
 
-#include "algorithms/core/algorithm.h"
 #include "algorithms/core/options.h"
+#include "algorithms/core/program.h"
 #include "algorithms/core/registry.h"
 #include "algorithms/metrics/evaluation.h"
 #include "engine/config/toml.h"

@@ -16,6 +16,7 @@
 #include "datasets/synthetic/synthetic.h"
 #include "engine/checkpoint/checkpoint_files.h"
 #include "engine/comm/threads.h"
+#include "engine/config/assignments.h"
 #include "engine/distributed/replicas.h"
 #include "engine/distributed/training_loop.h"
 #include "engine/io/checksum.h"
@@ -55,17 +56,12 @@ constexpr int64_t kLongestPeriod = 200;
 
 /// Returns the number of iterations that covers all of the algorithm's periodic actions, at least 4.
 int64_t period_of(Settings settings, const DataSource& data) {
-  if (algorithm_of(settings).is_program) settings.set_integer("run.iterations", kLongestPeriod);  // for its schedules
+  settings.set_integer("run.iterations", kLongestPeriod);  // for its schedules
   const int64_t period = dry_run(settings, shape_of(data), kLongestPeriod);
-  if (period > kLongestPeriod && algorithm_of(settings).is_program)
-    fail(ErrorCode::kUsage,
-         "the program has an action with a period of {} iterations, expected at most {} in a check; make the period a "
-         "key, and shorten it with --set",
-         period, kLongestPeriod);
   if (period > kLongestPeriod)
     fail(ErrorCode::kUsage,
-         "the algorithm has an action with a period of {} iterations, expected at most {} in a check; shorten it in "
-         "AlgorithmKind::check_overrides, after make<Class>: {{\"algorithm.my_interval=10\"}}",
+         "the program has an action with a period of {} iterations, expected at most {} in a check; make the period a "
+         "key, and shorten it with --set, or in AlgorithmKind::check_overrides: {{\"algorithm.my_interval=10\"}}",
          period, kLongestPeriod);
   return std::max<int64_t>(4, period);
 }
@@ -123,7 +119,7 @@ std::string check_plan_skipping(const Settings& settings, const DataSource& data
   longer.set_integer("run.iterations", kMany);
   const json skipping = plan(longer, shape_of(data));
   const json complete = plan(longer, shape_of(data), /*every_iteration=*/true);
-  if (skipping["traffic"]["total"] != complete["traffic"]["total"] && !skipping.contains("estimated"))
+  if (skipping["traffic"]["total"] != complete["traffic"]["total"] && !skipping.contains("extrapolated"))
     return fmt::format(
         "agon plan predicts that {} iterations send {}, but they send {}; the plan skips iterations that look "
         "identical, so use world.every(K) for an action every K iterations, and call trace().mark_change_at(K) "
@@ -140,9 +136,10 @@ std::string check_plan(const Settings& settings, const DataSource& data) {
   const json planned = plan(settings, shape_of(data));
   Trainer trainer(settings, data);
   const Summary summary = trainer.fit();
+  if (planned.contains("steered")) return "";  // The plan says that it is only an estimate.
   const char* const why =
-      "; agon plan runs iterate() on a device whose values are all 0, so computation and traffic may depend on the "
-      "settings, the iteration and rng().shared_random(), but not on learned values; after a random choice, call "
+      "; computation and traffic may depend on the settings, the iteration, rng().shared_random(), and values that "
+      "item() or to_host() return in iterate(); after a random choice, call "
       "trace().mark_change_at(world.iteration() + 1) so that the plan does not skip the next iteration";
   if (const json sent = summary.comm_stats.to_json(); sent != planned["traffic"]["total"])
     return fmt::format("a run sends {}, but the plan says {}{}", json_text(sent),
@@ -361,7 +358,7 @@ std::string check_failing_worker(const Settings& base, const DataSource& data) {
   settings.set_integer("run.iterations", 3 * period);
   settings.set(fmt::format("world.crash=[\"{}:1\"]", period));
   settings.set(fmt::format("world.join=[\"{}:1\"]", 2 * period));
-  std::string found = algorithm_of(base).is_program ? check_own_state(settings, data, period) : "";
+  std::string found = check_own_state(settings, data, period);
   for (const auto check : {check_plan, check_processes, check_checkpoints})
     if (found.empty()) found = check(settings, data);
   if (found.empty()) return "";
@@ -513,7 +510,10 @@ std::string ConformanceCheck::check_program(const Settings& base, const DataSour
     Settings settings = complete_settings(base, shape_of(data), *local_communicator());
     for (const Settings::Option& option : algorithm_of(base).options)
       if (!option.trial_value.empty() && !base.is_set(option.key)) settings.set(option.key + "=" + option.trial_value);
-    for (const char* assignment : {"run.threads=1", "run.minutes=0", "run.sample_every=0", "run.checkpoint_every=0"})
+    for (const std::string& assignment : algorithm_of(base).check_overrides)
+      if (!base.is_set(assigned_key(assignment))) settings.set(assignment);
+    for (const char* assignment :
+         {"run.threads=1", "run.minutes=0", "run.evaluate_every=0", "run.sample_every=0", "run.checkpoint_every=0"})
       settings.set(assignment);
     settings.set_integer("run.iterations", period_of(settings, data) + 2);
     return run_program(settings, data);

@@ -3,8 +3,8 @@
 #include <algorithm>
 #include <cmath>
 
-#include "algorithms/core/algorithm.h"
 #include "algorithms/core/options.h"
+#include "algorithms/core/program.h"
 #include "algorithms/core/registry.h"
 #include "algorithms/settings/complete_settings.h"
 #include "engine/text.h"
@@ -71,7 +71,7 @@ int64_t min_iterations(const Settings& settings, const DataShape& data, int64_t 
 }
 
 void check_uses_all_data(const Settings& open, const Settings& complete, const DataShape& data) {
-  if (data.conditions && !algorithm_of(complete).is_program && !open.is_set("gan.condition_channels"))
+  if (data.conditions && open.has("gan.condition_channels") && !open.is_set("gan.condition_channels"))
     fail(ErrorCode::kUsage,
          "the images have conditions, but these networks take none; to translate between them, start from "
          "tools/examples/networks/pix2pix.toml, or to learn the images alone, pass --set gan.condition_channels=0");

@@ -11,7 +11,7 @@ namespace agon {
 /// The number of turns that a budget, run.tflop or run.minutes, must pay for each worker.
 inline constexpr int64_t kBudgetTurns = 3;
 
-/// Returns Algorithm::min_iterations() for `turns`, under the complete `settings`. Throws Error(kUsage) for invalid
+/// Returns Program::min_iterations() for `turns`, under the complete `settings`. Throws Error(kUsage) for invalid
 /// settings.
 int64_t min_iterations(const Settings& settings, const DataShape& data, int64_t turns);
 

@@ -6,11 +6,11 @@
 #include <set>
 #include <vector>
 
-#include "algorithms/core/algorithm.h"
 #include "algorithms/core/options.h"
+#include "algorithms/core/program.h"
 #include "algorithms/core/registry.h"
+#include "algorithms/train/program_networks.h"
 #include "datasets/sites.h"
-#include "engine/distributed/training_loop.h"
 #include "engine/text.h"
 #include "kernels/error.h"
 
@@ -61,23 +61,12 @@ std::string describe_field(const FingerprintField& field, size_t index) {
                               : fmt::format("a {} of {} layers", network, field.size() - 1);
 }
 
-/// Describes the models, loaders, buffers and metrics of a program: "; the generator on the server (...); a data ...".
-std::string declared_parts(const World& world) {
-  std::string text;
-  for (const char c : world.loop().fingerprint) text += c == '\n' ? "; " : std::string(1, c);
-  return text;
-}
-
 }  // namespace
 
 std::string run_fingerprint(const Settings& settings, const TrainContext& context, const DataSource& data) {
-  const GanConfig& gan = context.gan();
-  const std::string networks =
-      gan.is_program ? declared_parts(context.world())
-                     : fmt::format("; generator {}{}; discriminator {}", gan.generator.network->fingerprint(),
-                                   gan.teacher ? "; teacher" : "", gan.discriminator->fingerprint());
+  const Workload& workload = context.workload();
   return fmt::format("{} with {} workers, batch {}, seed {}{}; data {:016x}", config_of(settings).algorithm.name,
-                     gan.workers, gan.batch, gan.seed, networks,
+                     workload.workers, workload.batch, workload.seed, context.networks().fingerprint(),
                      data.sites ? data.sites->all().checksum : data.train.checksum());
 }
 

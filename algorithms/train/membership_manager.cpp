@@ -16,22 +16,22 @@
 
 namespace agon {
 
-MembershipManager::MembershipManager(const Settings& settings, TrainContext& context, Algorithm& algorithm,
+MembershipManager::MembershipManager(const Settings& settings, TrainContext& context, Program& program,
                                      const Observers& observers, const Checkpointer& checkpointer, bool rolls_back)
     : context_(context),
-      algorithm_(algorithm),
+      program_(program),
       observers_(observers),
       checkpointer_(checkpointer),
-      schedule_(settings, context.gan().workers, iterations_of(settings), context.gan().seed) {
+      schedule_(settings, context.workload().workers, iterations_of(settings), context.workload().seed) {
   OwnState& own_state = context.world().loop().own_state;
   if (context.is_site())
     for (const int64_t worker : context.membership().local_workers()) own_state.expect(worker);
   for (const Event& event : schedule_.events())
     if (event.kind == "joined") own_state.expect(event.worker);
   const std::vector<int64_t> initial = schedule_.alive(1);
-  for (int64_t worker = 0; worker < context.gan().workers; ++worker) {
+  for (int64_t worker = 0; worker < context.workload().workers; ++worker) {
     const bool joins_later = !std::ranges::binary_search(initial, worker);
-    if (joins_later || (!is_connected(worker) && !rolls_back)) algorithm.remove_worker(worker);
+    if (joins_later || (!is_connected(worker) && !rolls_back)) program.remove_worker(worker);
   }
 }
 
@@ -40,7 +40,7 @@ bool MembershipManager::is_connected(int64_t worker) const {
 }
 
 void MembershipManager::add_worker(int64_t worker, int64_t source) {
-  if (algorithm_.add_worker(worker, source))
+  if (program_.add_worker(worker, source))
     log_warning("worker {} has no saved state, so its own models and buffers start afresh", worker);
 }
 
@@ -80,7 +80,7 @@ void MembershipManager::apply_schedule() {
       add_worker(event.worker, workers.is_alive(event.source) ? event.source : workers.alive().front());
     } else {
       world.loop().own_state.keep(event.worker);  // A simulated failure loses nothing, as if it followed a checkpoint.
-      algorithm_.remove_worker(event.worker);
+      program_.remove_worker(event.worker);
     }
     record(event);
   }
@@ -105,7 +105,7 @@ std::vector<int64_t> MembershipManager::resynchronize(const std::string& advice)
       // The failure may have interrupted the ranks before or after they removed a worker, so they must agree on each.
       std::vector<int64_t> removed;  // by any rank
       std::vector<int64_t> alive;    // includes those that this rank has yet to remove, which the caller does
-      for (int64_t worker = 0; worker < context_.gan().workers; ++worker) {
+      for (int64_t worker = 0; worker < context_.workload().workers; ++worker) {
         const bool is_removed_here = !workers.is_alive(worker);
         const bool is_removed_anywhere = collectives::any_about(world, worker, is_removed_here);
         if (is_removed_anywhere) removed.push_back(worker);
@@ -133,13 +133,13 @@ void MembershipManager::remove_failed_workers(const std::string& last_checkpoint
   const std::vector<int64_t> removed = resynchronize(advice);
   const int64_t iteration = context_.world().iteration();
   const std::vector<int64_t> alive = context_.membership().alive();
-  algorithm_.reset_workers(alive);  // It is unknown which messages of the interrupted iteration have arrived.
+  program_.reset_workers(alive);  // It is unknown which messages of the interrupted iteration have arrived.
   for (const int64_t worker : alive) {
     if (is_connected(worker) && !std::ranges::binary_search(removed, worker)) continue;
     if (context_.membership().size() == 1)
       throw AllWorkersFailed(ErrorCode::kRun,
                              fmt::format("the last worker's process failed at iteration {}{}", iteration, advice));
-    algorithm_.remove_worker(worker);
+    program_.remove_worker(worker);
     record({iteration, worker, "lost"});
   }
 }
@@ -164,7 +164,7 @@ void MembershipManager::readmit(const std::vector<int>& ranks) {
   const RunState state = RunState::broadcast(context_.world(), context_.is_site());
   // A rejoining rank starts from the initial membership, and workers may have failed or joined since.
   for (const int64_t worker : std::vector<int64_t>(world.membership().alive()))
-    if (!std::ranges::binary_search(state.alive(), worker)) algorithm_.remove_worker(worker);
+    if (!std::ranges::binary_search(state.alive(), worker)) program_.remove_worker(worker);
   set_alive(state, state.alive());
   state.restore();
   if (!can_continue()) state.reject_workers("at least one alive worker");
@@ -195,7 +195,7 @@ void MembershipManager::resume(const std::vector<int64_t>& workers_without_state
   const World& world = context_.world();
   for (const int64_t worker : std::vector<int64_t>(world.membership().alive())) {
     if (is_connected(worker) && std::ranges::count(workers_without_state, worker) == 0) continue;
-    algorithm_.remove_worker(worker);
+    program_.remove_worker(worker);
     record({world.iteration(), worker, "lost"});
   }
   if (rejoin && !world.membership().alive().empty())

@@ -7,8 +7,8 @@
 #include <utility>
 #include <vector>
 
-#include "algorithms/core/algorithm.h"
 #include "algorithms/core/faults.h"
+#include "algorithms/core/program.h"
 #include "algorithms/train/observer.h"
 #include "kernels/error.h"
 
@@ -32,7 +32,7 @@ class MembershipManager {
   /// FaultSchedule adds only at a later iteration, and those whose process is not connected. Neither is reported as an
   /// event; all later changes go to Observer::on_event(). If the run `rolls_back` to a checkpoint, disconnected workers
   /// stay until roll_back() reports them as lost. The references must outlive this object.
-  MembershipManager(const Settings& settings, TrainContext& context, Algorithm& algorithm, const Observers& observers,
+  MembershipManager(const Settings& settings, TrainContext& context, Program& program, const Observers& observers,
                     const Checkpointer& checkpointer, bool rolls_back);
 
   /// Returns whether the run has a worker.
@@ -89,7 +89,7 @@ class MembershipManager {
   void record(const Event& event);
 
   TrainContext& context_;
-  Algorithm& algorithm_;
+  Program& program_;
   const Observers& observers_;
   const Checkpointer& checkpointer_;
   const FaultSchedule schedule_;

@@ -2,6 +2,7 @@
 #pragma once
 
 #include <cstdint>
+#include <map>
 #include <memory>
 #include <nlohmann/json_fwd.hpp>
 #include <optional>
@@ -41,17 +42,17 @@ struct Summary {
   double seconds_evaluating = 0;     ///< Wall time of evaluations, including the training of a feature extractor.
   double seconds_simulated = 0;      ///< Time on the simulated machines and links (sim.*).
   int64_t workers = 0;               ///< N, including workers that have failed.
-  std::map<std::string, int64_t> parameters;  ///< See parameter_counts().
+  std::map<std::string, int64_t> parameters;  ///< Of one model of each network that trains.
   CommStats comm_stats;                       ///< Bytes, messages and FLOPs of all participants.
   std::vector<int64_t> worker_steps;  ///< [N] optimizer steps of each worker, of the network that took the most.
   std::map<std::string, int64_t> site_steps;          ///< The sum of worker_steps for each site; empty without sites.
   std::vector<int64_t> left_out;                      ///< The workers whose data have not reached the result.
-  int64_t min_iterations = 1;                         ///< Algorithm::min_iterations() for one turn.
+  int64_t min_iterations = 1;                         ///< Program::min_iterations() for one turn.
   std::optional<Scores> scores;                       ///< Latest evaluation by this process.
   std::shared_ptr<const nlohmann::json> scores_json;  ///< Latest evaluation, even if it preceded a resume.
   std::shared_ptr<const nlohmann::json>
       best;                   ///< {"iteration", "scores"} of the best generator; null if not evaluated.
-  std::string weights_hash;   ///< Hash of the first generator or Program::results(); equal for bitwise identical runs.
+  std::string weights_hash;   ///< Hash of the first generator and Program::results(); equal for bitwise identical runs.
   std::string code_hash;      ///< See code_hash().
   std::string device;         ///< Device name and description.
   std::string transport;      ///< Transport::name(): "local", "mpi", "grpc" or "nccl".
@@ -74,10 +75,10 @@ Summary summarize(TrainContext& context, const GeneratorWeights& generator);
 
 /// Refers to the models that a run has produced.
 struct TrainedModels {
-  const Generator* generator = nullptr;                ///< The generator of a built-in algorithm; null for a Program.
-  std::vector<Program::TrainedModel> of_program = {};  ///< Program::results().
-  PixelInfo pixels = {};                               ///< What the pixels of a Program's data mean.
-  std::vector<uint8_t> mask_values = {};               ///< The mask values of a Program's data; see Annotations.
+  const Generator* generator = nullptr;  ///< Program::generator_models() as one network; null if there is none here.
+  std::vector<Program::TrainedModel> results = {};  ///< Program::results().
+  PixelInfo pixels = {};                            ///< What the pixels of the data mean.
+  std::vector<uint8_t> mask_values = {};            ///< The mask values of the data; see Annotations.
 
   /// Writes each model and the generator's teacher to `folder`, and returns the path of the first, if any. Throws
   /// Error(kRun).

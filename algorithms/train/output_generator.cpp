@@ -3,11 +3,11 @@
 #include <algorithm>
 #include <utility>
 
-#include "algorithms/gan/make_gan_config.h"
 #include "algorithms/train/participation.h"
 #include "algorithms/train/provenance.h"
 #include "datasets/float_samples.h"
 #include "datasets/sites.h"
+#include "engine/distributed/replicas.h"
 #include "engine/text.h"
 
 namespace agon {
@@ -22,30 +22,30 @@ const GeneratorMixture& mixture_held_by(int64_t holder, const std::vector<Genera
 
 }  // namespace
 
-OutputGenerator::OutputGenerator(TrainContext& context, const Algorithm& algorithm, const DataSource& data)
-    : context_(context), algorithm_(algorithm), data_(data) {
+OutputGenerator::OutputGenerator(TrainContext& context, const Program& program, const DataSource& data)
+    : context_(context), program_(program), data_(data) {
   if (context.world().is_server()) model_.emplace(context.device(), spec());
 }
 
 SamplingSpec OutputGenerator::spec() const {
-  SamplingSpec spec{context_.gan().generator};
+  SamplingSpec spec{*context_.networks().generator()};
   const Dataset& local = data_.sites ? data_.sites->local_dataset() : data_.train;
   spec.condition_source = detail::conditions_of(data_.test ? *data_.test : local, spec);
   return spec;
 }
 
 GeneratorWeights OutputGenerator::fetch(int64_t index) {
-  GeneratorWeights weights = algorithm_.generator_weights(index);
+  GeneratorWeights weights = program_.generator_weights(index);
   if (!context_.world().is_server()) return weights;
   // Rebuild the inference model if the label weights or the annotations have changed since it was created.
-  if (const GeneratorSpec& now = context_.gan().generator;
+  if (const GeneratorSpec& now = *context_.networks().generator();
       now.label_weights != model_->spec().label_weights || now.annotations != model_->spec().annotations)
     model_.emplace(context_.device(), spec());
   return model_->recalibrate(std::move(weights));
 }
 
 std::vector<MixtureComponent> OutputGenerator::gather(const std::function<void(int64_t worker, Generator&)>& visit) {
-  const std::vector<GeneratorMixture> mixtures = algorithm_.mixtures();
+  const std::vector<GeneratorMixture> mixtures = program_.mixtures();
   if (mixtures.empty()) return {{fetch(0)}};  // The output is a single generator.
   const GeneratorMixture& best = mixture_held_by(top_mixture_, mixtures);
   const bool is_server = context_.world().is_server();
@@ -53,8 +53,8 @@ std::vector<MixtureComponent> OutputGenerator::gather(const std::function<void(i
   std::vector<MixtureComponent> components(best.members.size());
   // Fetching a generator is a collective, and only rank 0 knows which mixture scored best in the last evaluation. So
   // all generators are fetched, and `visit` sees them on the way, which saves the caller a second transfer.
-  for (int64_t i = 0; i < algorithm_.num_generators(); ++i) {
-    GeneratorWeights weights = algorithm_.generator_weights(i);
+  for (int64_t i = 0; i < program_.num_generators(); ++i) {
+    GeneratorWeights weights = program_.generator_weights(i);
     const bool is_in_output = is_server && std::ranges::count(best.members, i) > 0;
     if (is_in_output || visits) weights = model_->recalibrate(std::move(weights));
     for (size_t j = 0; j < components.size(); ++j)
@@ -64,28 +64,40 @@ std::vector<MixtureComponent> OutputGenerator::gather(const std::function<void(i
   return components;
 }
 
-void OutputGenerator::broadcast(std::vector<MixtureComponent>& components) {
+std::vector<MixtureComponent> OutputGenerator::own_generator() const {
+  const bool has_worker = !context_.membership().local_workers().empty();
+  GeneratorWeights all;
+  for (const Model& model : context_.networks().generator_models) {
+    const BatchedModel& batched = model.batched();
+    GeneratorWeights part;
+    if (batched.replicas() > 0) part = {batched.replica_weights(0), batched.replica_state(0)};
+    if (batched.on_server()) broadcast_weights(context_.world(), batched.network(), part);
+    append_weights(all, part);
+  }
+  if (!has_worker) return {};
+  return {{Generator(context_.device(), spec()).recalibrate(std::move(all))}};
+}
+
+void OutputGenerator::broadcast_mixture(std::vector<MixtureComponent>& components) const {
   Communicator& processes = context_.world().processes();
   const int64_t count = processes.broadcast(std::ssize(components));
-  const int64_t max_count = context_.gan().workers;
+  const int64_t max_count = context_.workload().workers;
   if (count < 1 || count > max_count)
     fail(ErrorCode::kData, "expected a mixture of 1 to {} generators from the server, got {}", max_count, count);
   components.resize(count);
-
-  const auto broadcast_weights = [&](const Network& network, GeneratorWeights& model) {
-    model.weights.resize(network.parameters());
-    model.state.resize(network.state());
-    processes.broadcast(model.weights.data(), model.weights.size() * sizeof(float));
-    processes.broadcast(model.state.data(), model.state.size() * sizeof(float));
-  };
   for (auto& [generator, weight] : components) {
-    broadcast_weights(*context_.gan().generator.network, generator);
+    broadcast_weights(context_.world(), *context_.networks().generator()->network, generator);
     processes.broadcast(&weight, sizeof(weight));
   }
-  if (const auto& teacher = context_.gan().teacher) {
-    received_teacher_ = algorithm_.teacher_weights();
-    broadcast_weights(*teacher->network, received_teacher_);
-  }
+}
+
+void OutputGenerator::broadcast(std::vector<MixtureComponent>& components) {
+  if (is_generator_kept_at_sites(context_))
+    components = own_generator();
+  else
+    broadcast_mixture(components);
+  for (const auto& add_on : context_.networks().add_ons) add_on->broadcast();
+  Communicator& processes = context_.world().processes();
   const std::string names = processes.broadcast(json_text(warning_names(inherited_warnings_)));
   inherited_warnings_ = parse_warning_kinds(UntrustedJson::parse(names, "the warnings of the initial generator"));
 }
@@ -96,19 +108,13 @@ Generator& OutputGenerator::load(std::vector<MixtureComponent> components) {
   describe_data(*model_);
   model_->set_progress(0, 0);
   model_->set_deadline_cut(0, 0);
-  model_->set_teacher(teacher());
+  for (const auto& add_on : context_.networks().add_ons) add_on->attach_to(*model_);
   return *model_;
-}
-
-std::shared_ptr<Teacher> OutputGenerator::teacher() const {
-  if (!context_.gan().teacher) return nullptr;
-  return std::make_shared<Teacher>(context_.device(), context_.gan().teacher->task,
-                                   context_.world().is_server() ? algorithm_.teacher_weights() : received_teacher_);
 }
 
 void OutputGenerator::describe_data(Generator& generator) const {
   generator.set_provenance(provenance());
-  record_participation(context_, algorithm_, data_, generator);
+  record_participation(context_, data_, generator);
 }
 
 std::string OutputGenerator::provenance() const {

@@ -5,19 +5,19 @@
 #include <optional>
 #include <vector>
 
-#include "algorithms/core/algorithm.h"
+#include "algorithms/core/program.h"
 #include "algorithms/generator/generator.h"
-#include "algorithms/generator/teacher.h"
+#include "algorithms/train/program_networks.h"
 #include "datasets/warnings.h"
 
 namespace agon {
 
-/// Assembles the generator that a run evaluates, samples and saves: the algorithm's first generator or, if the
-/// algorithm has mixtures, the top-ranked mixture. Rank 0 gathers the weights and holds a model for inference.
+/// Assembles the generator that a run evaluates, samples and saves: the program's first generator or, if the
+/// program has mixtures, the top-ranked mixture. Rank 0 gathers the weights and holds a model for inference.
 class OutputGenerator {
  public:
-  /// Allocates the inference model on rank 0. `algorithm` and `data` must outlive this object.
-  OutputGenerator(TrainContext& context, const Algorithm& algorithm, const DataSource& data);
+  /// Allocates the inference model on rank 0. `program` and `data` must outlive this object.
+  OutputGenerator(TrainContext& context, const Program& program, const DataSource& data);
 
   /// Describes the run's generator, without a provenance. Its conditions are those of the held-out data, if any.
   SamplingSpec spec() const;
@@ -29,14 +29,13 @@ class OutputGenerator {
   /// mixtures, rank 0 also passes the generator of each worker to `visit`.
   std::vector<MixtureComponent> gather(const std::function<void(int64_t worker, Generator&)>& visit = {});
 
-  /// Sends rank 0's `components`, its teacher and its inherited warnings to the other ranks, which may then call
-  /// load(). Collective: every rank must call it. Throws Error(kData) if they do not fit the generator.
+  /// Sends rank 0's `components`, the results of the add-ons and the inherited warnings to the other ranks, which may
+  /// then call load(). If the generator is kept at the sites, each gets its own instead. Collective: every rank must
+  /// call it. Throws Error(kData) if they do not fit the generator.
   void broadcast(std::vector<MixtureComponent>& components);
 
-  /// Loads `components` and teacher() into the inference model and returns it. Rank 0 only, or after broadcast().
+  /// Loads `components` and the add-ons into the inference model and returns it. Rank 0 only, or after broadcast().
   Generator& load(std::vector<MixtureComponent> components);
-  /// Returns the current teacher, or null if the run has none. Rank 0 only, or after broadcast().
-  std::shared_ptr<Teacher> teacher() const;
   /// Gives `generator` the provenance(), and the part of the data that has reached it so far. load() does so too.
   void describe_data(Generator& generator) const;
   /// Returns SamplingSpec::provenance, which does not change during a run.
@@ -55,11 +54,15 @@ class OutputGenerator {
   void set_inherited_warnings(const WarningKinds& kinds) { inherited_warnings_ = kinds; }
 
  private:
+  /// Returns the generator of this process's first worker, or nothing without one. Collective, for the server's models.
+  std::vector<MixtureComponent> own_generator() const;
+  /// Implements broadcast() for the `components`.
+  void broadcast_mixture(std::vector<MixtureComponent>& components) const;
+
   TrainContext& context_;
-  const Algorithm& algorithm_;
+  const Program& program_;
   const DataSource& data_;
   std::optional<Generator> model_;  ///< On rank 0.
-  GeneratorWeights received_teacher_;
   WarningKinds inherited_warnings_;
   int64_t top_mixture_ = -1;
 };

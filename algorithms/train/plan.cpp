@@ -5,18 +5,17 @@
 #include <map>
 #include <nlohmann/json.hpp>
 
-#include "algorithms/core/algorithm.h"
 #include "algorithms/core/faults.h"
 #include "algorithms/core/options.h"
 #include "algorithms/core/program.h"
 #include "algorithms/core/registry.h"
-#include "algorithms/gan/make_gan_config.h"
-#include "algorithms/gan/pretrained.h"
 #include "algorithms/metrics/extractor.h"
+#include "algorithms/train/initial_weights.h"
 #include "engine/distributed/training_loop.h"
 #include "kernels/available_cores.h"
 #include "kernels/common/workspace.h"
 #include "kernels/runtime/counting_device.h"
+#include "kernels/runtime/log.h"
 
 namespace agon {
 namespace {
@@ -90,10 +89,10 @@ class DryRun {
  public:
   DryRun(const Settings& settings, const DataShape& data, bool every_iteration = false)
       : context(settings, data),
-        algorithm(make_algorithm(context)),
+        program(make_algorithm(context)),
         schedule(iterations_of(settings), config_of(settings).run.rescheduled),
         iterations(schedule.last()),
-        faults(settings, context.gan().workers, iterations_of(settings), context.gan().seed),
+        faults(settings, context.workload().workers, iterations_of(settings), context.workload().seed),
         every_iteration_(every_iteration) {
     context.schedule() = schedule;
   }
@@ -101,15 +100,15 @@ class DryRun {
   /// Simulates the whole run with its scheduled failures and joins, and fills in the public totals.
   void run() {
     const std::vector<int64_t> initial = faults.alive(1);
-    for (int64_t worker = 0; worker < context.gan().workers; ++worker)
-      if (!std::ranges::binary_search(initial, worker)) algorithm->remove_worker(worker);  // It joins later.
+    for (int64_t worker = 0; worker < context.workload().workers; ++worker)
+      if (!std::ranges::binary_search(initial, worker)) program->remove_worker(worker);  // It joins later.
     // The run is split into segments with the same workers and networks. A segment ends at a scheduled failure or join,
     // or before the feature discriminators start.
     const std::vector<Event>& events = faults.events();
     const auto iteration_of = [&](const Event& event) {
       return faults.scales_with_run() ? first_to_reach(event.iteration) : event.iteration;
     };
-    const int64_t backbone_start = first_to_reach(context.gan().backbone_start);
+    const int64_t backbone_start = first_to_reach(context.networks().last_start());
     const double effort_per_segment = kMaxEffort / static_cast<double>(events.size() + 1);
     size_t next_event = 0;
     for (int64_t begin = 1; begin <= iterations && world().membership().size() > 0;) {
@@ -132,7 +131,7 @@ class DryRun {
     int64_t longest = 0;
     for (int64_t i = 0; i < count && counted().launches < max_operations; ++i) {
       world().next_iteration();
-      algorithm->run_iteration();
+      program->run_iteration();
       longest = std::max(longest, world().trace().longest_period());
     }
     finish();
@@ -140,7 +139,7 @@ class DryRun {
   }
 
   TrainContext context;
-  const std::unique_ptr<Algorithm> algorithm;
+  const std::unique_ptr<Program> program;
   const RunSchedule schedule;
   const int64_t iterations;
   const FaultSchedule faults;
@@ -167,22 +166,30 @@ class DryRun {
   /// Adds or removes the worker of a scheduled join or failure.
   void apply_event(const Event& event) {
     if (event.kind == "joined")
-      algorithm->add_worker(event.worker, event.source);
+      program->add_worker(event.worker, event.source);
     else
-      algorithm->remove_worker(event.worker);
+      program->remove_worker(event.worker);
   }
 
-  /// Counts the parameters that the run saves. For a Program, calls samples() and results(), as a real run does.
+  /// Calls samples() and results(), as a real run does, and counts the parameters that it saves.
   void finish() {
-    auto* const program = dynamic_cast<Program*>(algorithm.get());
-    if (!program) {
-      result_parameters = context.gan().generator.network->parameters();
-      return;
+    if (const GeneratorSpec* generator = context.networks().generator()) {
+      result_parameters = generator->network->parameters();
+      if (!is_generator_kept_at_sites(context)) note_generator_outgoing();
     }
     program->fetch_samples();
     std::set<const Network*> own;  // This dry run has the workers of all sites, but a site saves only its own.
     for (const Program::TrainedModel& model : program->fetch_results())
       if (!model.is_own || own.insert(model.network.get()).second) result_parameters += model.network->parameters();
+  }
+
+  /// Lists what the sites send so that the server can score, save and check the generator.
+  void note_generator_outgoing() {
+    TrainingLoop& loop = world().loop();
+    for (const Model& model : context.networks().generator_models)
+      if (!model.batched().on_server())
+        loop.note_outgoing(fmt::format("the weights of the {}, to the server and other sites", model.impl().name()));
+    loop.note_outgoing("a few percentages from the final check of the generator, to everybody");
   }
 
   /// Returns the first iteration whose schedule position is at least `planned`, or `iterations` + 1. Uses bisection.
@@ -213,7 +220,7 @@ class DryRun {
       const Cost before = counted();
       world().rng().set_iteration(i - 1);
       world().next_iteration();
-      algorithm->run_iteration();
+      program->run_iteration();
       CostTrace& trace = world().trace();
       trace.finish(alive);
       const Cost step = counted() - before;
@@ -276,7 +283,7 @@ class DryRun {
 int64_t evaluation_bytes(const TrainContext& context, const DataShape& data) {
   const auto& counting = static_cast<const CountingDevice&>(*context.device());
   const int64_t before = counting.allocated_bytes();
-  SamplingSpec spec{context.gan().generator};
+  SamplingSpec spec{*context.networks().generator()};
   spec.condition_source = [](int64_t, float*) {};
   Generator generator(context.device(), spec);
   generator.set(generator.recalibrate(
@@ -292,13 +299,13 @@ int64_t evaluation_bytes(const TrainContext& context, const DataShape& data) {
 
 /// Returns the section "memory" of plan(), for a completed dry run.
 json planned_memory_json(const DryRun& run, const DataShape& data) {
-  const GanConfig& gan = run.context.gan();
+  const int64_t workers = run.context.workload().workers;
   json memory = memory_json(run.context, data);
   const BatchedModel::Memory at_workers = run.context.state().memory(/*with_server=*/false);
   memory["results"] = run.result_parameters * int64_t{sizeof(float)};
-  memory["per_worker"] = at_workers.total() / gan.workers;
-  if (const int64_t bytes = gan.cached_bytes_per_sample()) memory["features_per_sample"] = bytes;
-  memory["checkpoint_per_worker"] = (at_workers.weights + at_workers.moments) / gan.workers;
+  memory["per_worker"] = at_workers.total() / workers;
+  if (const int64_t bytes = run.context.networks().cached_bytes_per_sample()) memory["features_per_sample"] = bytes;
+  memory["checkpoint_per_worker"] = (at_workers.weights + at_workers.moments) / workers;
   return memory;
 }
 
@@ -336,7 +343,7 @@ json plan_memory(const Settings& settings, const DataShape& data, const DevicePr
   const int64_t training = counting.allocated_bytes();
   memory["buffers"] = std::max<int64_t>(0, training - run.context.state().memory().total());
 
-  if (!run.context.gan().is_program) memory["evaluation"] = evaluation_bytes(run.context, data);
+  if (run.context.networks().generator()) memory["evaluation"] = evaluation_bytes(run.context, data);
   if (device.is_gpu()) memory["workspace"] = counting.workspace_bytes();
   if (counting.cudnn_bytes() > 0) memory["cudnn"] = counting.cudnn_bytes();
 
@@ -372,10 +379,17 @@ std::string memory_warning(const Settings& settings, const json& memory, const D
                      needed / (1 << 30), device.is_gpu() ? "the GPU" : "this machine", available / (1 << 30), advice);
 }
 
+void warn_about_memory(const Settings& settings, const DataShape& data, const Communicator& processes) {
+  if (processes.rank() > 0) return;
+  const DeviceProperties device = open_device(config_of(settings).run.device, 1)->properties();
+  const std::string warning = memory_warning(settings, plan_memory(settings, data, device), device, processes.size());
+  if (!warning.empty()) log_warning("warning: {}", warning);
+}
+
 json memory_json(const TrainContext& context, const DataShape& data) {
   const BatchedModel::Memory sum = context.state().memory();
   const int64_t resident = data.count * (data.sample.size() * data.value_bytes() + 8 +  // an I32 label and index
-                                         context.gan().cached_bytes_per_sample());
+                                         context.networks().cached_bytes_per_sample());
   return {{"weights", sum.weights},         {"gradients", sum.gradients}, {"moments", sum.moments},
           {"activations", sum.activations}, {"data", resident},           {"total", sum.total() + resident}};
 }
@@ -412,16 +426,6 @@ ProgramTrace trace_program(Settings settings, const DataShape& data) {
   return trace;
 }
 
-std::map<std::string, int64_t> parameter_counts(const TrainContext& context) {
-  std::map<std::string, int64_t> counts;
-  for (const auto& network : context.networks()) counts[network->name()] = network->parameters();
-  if (const auto& generator = context.gan().generator.network) {
-    counts["embedding"] = generator->table_parameters();
-    counts["generator"] -= counts["embedding"];
-  }
-  return counts;
-}
-
 void check_settings(const Settings& settings, const DataSource& data) {
   DryRun estimate(settings, shape_of(data));
   if (data.sites) check_site_shards(*data.sites);
@@ -438,14 +442,13 @@ Settings first_iterations(Settings settings) {
   return settings;
 }
 
-FlopEstimate estimate_flops(const Settings& settings, const DataShape& data) {
+FlopEstimate extrapolate_flops(const Settings& settings, const DataShape& data) {
   Settings trial = first_iterations(settings);
-  trial.set_integer("teacher.steps", 0);
   bool fills_cache = false;  // Filling the feature cache costs FLOPs only once.
   const auto flops_of = [&](int64_t iterations) {
     trial.set_integer("run.iterations", iterations);
     DryRun run(trial, data);
-    fills_cache |= run.context.gan().cached_bytes_per_sample() > 0;
+    fills_cache |= run.context.networks().cached_bytes_per_sample() > 0;
     run.run();
     return run.total.flops().flops();
   };
@@ -453,30 +456,30 @@ FlopEstimate estimate_flops(const Settings& settings, const DataShape& data) {
   // Comparing runs of two lengths separates the one-time cost from the cost per iteration.
   const double first_flops = flops_of(count);
   const double later_flops = fills_cache ? flops_of(2 * count) - first_flops : first_flops;
-  return {.once = first_flops - later_flops + teacher_flops(settings, data),
-          .per_iteration = later_flops / static_cast<double>(count)};
+  return {.once = first_flops - later_flops, .per_iteration = later_flops / static_cast<double>(count)};
 }
 
 json plan(const Settings& settings, const DataShape& data, bool every_iteration) {
   DryRun run(settings, data, every_iteration);
   run.run();
-  const GanConfig& gan = run.context.gan();
+  const Workload& workload = run.context.workload();
 
   json result;
   result["algorithm"] = config_of(settings).algorithm.name;
-  result["workers"] = gan.workers;
-  result["batch"] = gan.batch;
+  result["workers"] = workload.workers;
+  result["batch"] = workload.batch;
   result["iterations"] = run.iterations;
-  result["parameters"] = parameter_counts(run.context);
+  result["parameters"] = run.context.networks().parameter_counts();
   result["flops"] = flops_json(run.total.flops(), run.completed);
-  for (const auto& network : run.context.networks()) {
+  for (const auto& network : run.context.networks().trained()) {
     result["frozen"][network->name()] = network->frozen();
     result["flops"].emplace(network->name(), std::llround(count_flops(network).forward));
   }
   const Cost per_iteration = run.cost * (1 / static_cast<double>(run.completed));
   result["device"] = {
       {"flops", per_iteration.flops}, {"bytes", per_iteration.bytes}, {"launches", per_iteration.launches}};
-  if (run.estimated) result["estimated"] = true;
+  if (run.estimated) result["estimated"] = result["extrapolated"] = true;
+  if (run.context.world().loop().may_be_steered) result["estimated"] = result["steered"] = true;
   result["seconds_simulated"] = run.seconds;
   result["memory"] = planned_memory_json(run, data);
   result["traffic"] = planned_traffic_json(run, data);

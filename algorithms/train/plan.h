@@ -30,16 +30,12 @@ struct ProgramTrace {
 /// rest, identical ones are skipped as in plan(). Throws like check_settings().
 ProgramTrace trace_program(Settings settings, const DataShape& data);
 
-/// Returns the parameters of one model of each of TrainContext::networks(), by name. The label embedding of a built-in
-/// generator has an entry of its own, "embedding".
-std::map<std::string, int64_t> parameter_counts(const TrainContext& context);
-
 /// Returns `settings` shortened to a few typical iterations, without scheduled failures or joins, for estimates.
 Settings first_iterations(Settings settings);
 
 /// Holds the FLOPs of all participants together.
 struct FlopEstimate {
-  double once;           ///< FLOPs that do not depend on the run's length, such as the teacher's
+  double once;           ///< FLOPs that do not depend on the run's length, such as those that fill a cache
   double per_iteration;  ///< FLOPs of a mean iteration
 
   /// Returns the FLOPs of a run of `iterations`.
@@ -47,10 +43,10 @@ struct FlopEstimate {
 };
 /// Estimates the FLOPs of a run. Faster than plan(), because it ignores scheduled failures and looks only at the first
 /// iterations. Throws like check_settings().
-FlopEstimate estimate_flops(const Settings& settings, const DataShape& data);
+FlopEstimate extrapolate_flops(const Settings& settings, const DataShape& data);
 
 /// Estimates the cost of a run by a dry run, and returns the output of `agon plan --json`:
-///   parameters         parameter_counts()
+///   parameters         ProgramNetworks::parameter_counts()
 ///   flops              flops_json(), and by network those of the forward pass of one sample
 ///   device             {flops, bytes, launches} of a mean iteration in a single process
 ///   seconds_simulated  time of the whole run on the simulated machines and links (sim.*)
@@ -58,7 +54,9 @@ FlopEstimate estimate_flops(const Settings& settings, const DataShape& data);
 ///                      and {results} for the trained weights that the run saves
 ///   traffic            {per_iteration, per_exchange: {kind: bytes per worker}, total: {kind: {bytes, messages}},
 ///                      server, worker}
-///   estimated          true if totals and seconds are extrapolated, which happens for long runs with many messages
+///   estimated          true if the totals and seconds are not exact, for one of these two reasons
+///   extrapolated       true for a long run with many messages
+///   steered            true if the program reads values, by which it may decide what it computes and sends
 /// A sequence of identical iterations is executed once and multiplied. `every_iteration` turns this off, for tests.
 /// Throws like check_settings().
 nlohmann::json plan(const Settings& settings, const DataShape& data, bool every_iteration = false);
@@ -84,5 +82,8 @@ nlohmann::json plan_memory(const Settings& settings, const DataShape& data, cons
 /// Assumes that the `ranks` need equal shares of it.
 std::string memory_warning(const Settings& settings, const nlohmann::json& memory, const DeviceProperties& device,
                            int ranks = 1);
+
+/// Logs on rank 0 the memory_warning() for a run on the `processes`, if there is one.
+void warn_about_memory(const Settings& settings, const DataShape& data, const Communicator& processes);
 
 }  // namespace agon

@@ -45,10 +45,10 @@ void ProgressLogger::log(double seconds_training, const std::string& last_checkp
       throw Diverged("training diverged: the {} is NaN or infinite at iteration {}; try a lower learning rate{}",
                      describe_metric(name), iteration,
                      last_checkpoint.empty() ? "" : " (the last good checkpoint is " + last_checkpoint + ")");
-  if (record.metrics.contains(kDiscriminatorLoss) && !context_.gan().is_program)
+  if (record.metrics.contains(kDiscriminatorLoss) && context_.settings().has("discriminator.learning_rate"))
     warn_if_exploded(record.metrics.at(kDiscriminatorLoss), iteration);
 
-  record.cells = algorithm_.cell_metrics();
+  record.cells = program_.cell_metrics();
   if (const double elapsed = seconds_training - begin_seconds_; elapsed > 0)
     record.iterations_per_second = static_cast<double>(iteration - begin_iteration_) / elapsed;
   if (record.iterations_per_second > 0)

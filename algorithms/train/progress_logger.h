@@ -5,7 +5,7 @@
 #include <optional>
 #include <string>
 
-#include "algorithms/core/algorithm.h"
+#include "algorithms/core/program.h"
 #include "algorithms/train/observer.h"
 
 namespace agon {
@@ -15,8 +15,8 @@ namespace agon {
 class ProgressLogger {
  public:
   /// Creates the logger of a run. The arguments must outlive it.
-  ProgressLogger(TrainContext& context, const Algorithm& algorithm, const Observers& observers)
-      : context_(context), algorithm_(algorithm), observers_(observers) {}
+  ProgressLogger(TrainContext& context, const Program& program, const Observers& observers)
+      : context_(context), program_(program), observers_(observers) {}
 
   /// Begins a logging interval at the current iteration.
   void begin_interval(double seconds_training);
@@ -39,7 +39,7 @@ class ProgressLogger {
   }
 
   TrainContext& context_;
-  const Algorithm& algorithm_;
+  const Program& program_;
   const Observers& observers_;
   std::atomic<int64_t>* counter_ = nullptr;
   int64_t begin_iteration_ = 0;        ///< Iteration at which the current interval began.

@@ -20,7 +20,7 @@ bool Provenance::Part::fits(const Part& other) const {
 
 Provenance Provenance::of(const TrainContext& context, const DataSource& data) {
   Provenance result;
-  result.workers = context.gan().workers;
+  result.workers = context.workload().workers;
   for (const char* network : {"generator", "discriminator"})
     result.pretrained |=
         !(context.config().model(network).init_from + context.config().model(network).frozen_weights).empty();
@@ -32,7 +32,7 @@ Provenance Provenance::of(const TrainContext& context, const DataSource& data) {
     for (size_t n = 0; n < sizes.size(); ++n)
       result.data.push_back({sizes[n], metadata.checksums[n] == 0 ? "" : checksum_text(metadata.checksums[n])});
   } else {
-    const std::vector<int64_t>& sizes = context.gan().shard_sizes;
+    const std::vector<int64_t>& sizes = context.workload().shard_sizes;
     result.data = {Part::of(data.train)};
     result.test_split = data.test.has_value();
     result.all_used = std::accumulate(sizes.begin(), sizes.end(), int64_t{0}) >= data.train.count() &&

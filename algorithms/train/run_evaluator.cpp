@@ -4,7 +4,6 @@
 #include <nlohmann/json.hpp>
 
 #include "algorithms/core/registry.h"
-#include "algorithms/gan/make_gan_config.h"
 #include "algorithms/metrics/diagnosis.h"
 #include "algorithms/metrics/evaluation.h"
 #include "datasets/sites.h"
@@ -34,7 +33,7 @@ void all_gather_site_reports(const TrainContext& context, const std::vector<size
   }
   // A report holds percentages and class numbers. The gather rejects values outside their range.
   constexpr int32_t kNotMeasured = -1;
-  const auto max_value = static_cast<int32_t>(std::max<int64_t>(100, context.gan().generator.classes));
+  const auto max_value = static_cast<int32_t>(std::max<int64_t>(100, context.networks().generator()->classes));
   values = collectives::all_gather<int32_t>(context.world(), values, Row().size(),
                                             {"results of the final check", kNotMeasured, max_value, kNotMeasured});
   for (auto next = values.begin(); const int64_t worker : context.membership().owners()) {
@@ -47,8 +46,8 @@ void all_gather_site_reports(const TrainContext& context, const std::vector<size
 /// Returns a report on the final generator from every site. Each process calls inspect(images, indices, share) for its
 /// own sites, because the images do not leave them. Collective.
 std::vector<DiagnosedSite> inspect_sites(const TrainContext& context, const Sites& data, const auto& inspect) {
-  const GanConfig& gan = context.gan();
-  const double total_images = gan.mean_shard_size() * static_cast<double>(gan.workers);
+  const Workload& workload = context.workload();
+  const double total_images = workload.mean_shard_size() * static_cast<double>(workload.workers);
   const size_t classes = data.all().workers.front().size();
   std::vector<DiagnosedSite> sites;
   std::vector<size_t> site_of;  // [workers]; a site's workers have consecutive numbers
@@ -59,7 +58,7 @@ std::vector<DiagnosedSite> inspect_sites(const TrainContext& context, const Site
     const int64_t first_worker = std::ssize(site_of);
     for (int64_t n = first_worker; n < first_worker + std::ssize(metadata.workers); ++n) {
       site_of.push_back(sites.size());
-      site.share += gan.sample_counts({n}).front() / total_images;
+      site.share += workload.sample_counts({n}).front() / total_images;
       std::ranges::transform(site.class_counts, data.all().workers[n], site.class_counts.begin(), std::plus());
       std::ranges::copy(data.partition().shards[n], std::back_inserter(indices));
       if (context.membership().replica_of(n)) is_local = true;
@@ -71,10 +70,12 @@ std::vector<DiagnosedSite> inspect_sites(const TrainContext& context, const Site
   return sites;
 }
 
-/// Returns the number of training steps that one iteration of the algorithm `kind` stands for.
-int64_t steps_in_iteration(const AlgorithmKind& kind, const GanConfig& gan) {
-  if (kind.takes_turns) return gan.local_steps;
-  if (kind.iterates_over_epochs) return epoch_iterations(gan.mean_shard_size(), 1, gan.batch);
+/// Returns the number of training steps that one iteration of the run stands for.
+int64_t steps_in_iteration(const TrainContext& context) {
+  const AlgorithmKind& kind = algorithm_of(context.settings());
+  const Workload& workload = context.workload();
+  if (kind.takes_turns) return context.config().algorithm.local_steps;
+  if (kind.iterates_over_epochs) return epoch_iterations(workload.mean_shard_size(), 1, workload.batch);
   return 1;
 }
 
@@ -87,12 +88,12 @@ Diagnosis with_teacher_problem(const Diagnosis& diagnosis, const std::string& te
 
 }  // namespace
 
-RunEvaluator::RunEvaluator(const Settings& settings, const DataSource& data, TrainContext& context,
-                           Algorithm& algorithm, OutputGenerator& output, const Observers& observers)
+RunEvaluator::RunEvaluator(const Settings& settings, const DataSource& data, TrainContext& context, Program& program,
+                           OutputGenerator& output, const Observers& observers)
     : settings_(settings),
       data_(data),
       context_(context),
-      algorithm_(algorithm),
+      program_(program),
       output_(output),
       observers_(observers),
       scores_json_(std::make_shared<const nlohmann::json>(nlohmann::json::object())) {}
@@ -111,16 +112,16 @@ void RunEvaluator::open_input_files() {
   if (extractor != "auto" && extractor != "random" && extractor != "none") evaluator();
 }
 
-void RunEvaluator::attach_to_algorithm() {
+void RunEvaluator::attach_to_program() {
   // The algorithm selects on the training data, which is not available if it stays at the sites.
-  if (!algorithm_.needs_evaluator() || data_.sites) return;
+  if (!program_.needs_train_distance() || data_.sites) return;
   const Stopwatch::Scope timed(time_);
-  algorithm_.set_evaluator(evaluator());
+  if (evaluator().has_train_distance()) program_.set_train_distance(evaluator());
 }
 
 void RunEvaluator::evaluate(double seconds_training) {
   const Stopwatch::Scope timed(time_);
-  const std::vector<GeneratorMixture> mixtures = algorithm_.mixtures();
+  const std::vector<GeneratorMixture> mixtures = program_.mixtures();
   Evaluation evaluation = mixtures.empty() ? evaluate_generators() : evaluate_mixtures(mixtures);
   if (!context_.world().is_server()) return;
   update_best(evaluation);
@@ -135,11 +136,11 @@ RunEvaluator::Evaluation RunEvaluator::evaluate_generators() {
   const auto iteration = static_cast<uint64_t>(context_.world().iteration());
   Evaluation result;
   std::vector<Scores> per_generator;
-  for (int64_t i = 0; i < algorithm_.num_generators(); ++i) {
+  for (int64_t i = 0; i < program_.num_generators(); ++i) {
     GeneratorWeights weights = output_.fetch(i);
     if (!is_server) continue;
     output_.model().set(weights);
-    per_generator.push_back(evaluator().evaluate(output_.model(), context_.gan().seed, iteration));
+    per_generator.push_back(evaluator().evaluate(output_.model(), context_.workload().seed, iteration));
     if (per_generator.back().selection_metric() > result.metric) {
       result.metric = per_generator.back().selection_metric();
       result.winner = {{std::move(weights)}};
@@ -150,11 +151,11 @@ RunEvaluator::Evaluation RunEvaluator::evaluate_generators() {
 }
 
 RunEvaluator::Evaluation RunEvaluator::evaluate_mixtures(const std::vector<GeneratorMixture>& mixtures) {
-  const int64_t count = algorithm_.num_generators();
+  const int64_t count = program_.num_generators();
   const auto fetch = [&](int64_t i) { return output_.fetch(i); };
   Evaluation result;
   if (context_.world().is_server()) {
-    result.scores = evaluator().evaluate(output_.model(), count, fetch, mixtures, context_.gan().seed,
+    result.scores = evaluator().evaluate(output_.model(), count, fetch, mixtures, context_.workload().seed,
                                          static_cast<uint64_t>(context_.world().iteration()));
   } else {
     for (int64_t i = 0; i < count; ++i) fetch(i);  // Matches the fetches of rank 0.
@@ -174,7 +175,7 @@ void RunEvaluator::update_best(Evaluation& evaluation) {
   // The samples that selected the winner would bias its scores, so it is evaluated again with another seed.
   const auto iteration = static_cast<uint64_t>(context_.world().iteration());
   Generator& generator = output_.load(std::move(evaluation.winner));
-  const Scores fresh = evaluator().evaluate(generator, context_.gan().seed + 1, iteration);
+  const Scores fresh = evaluator().evaluate(generator, context_.workload().seed + 1, iteration);
   best_ = Best{*evaluation.metric, std::make_shared<const nlohmann::json>(
                                        nlohmann::json{{"iteration", iteration}, {"scores", fresh.to_json()}})};
   for (const auto& observer : observers_) observer->on_best_generator(generator);
@@ -185,18 +186,19 @@ Diagnosis RunEvaluator::diagnose_collapse(const std::vector<MixtureComponent>& c
   constexpr int64_t kMinStepsForLooks = 1000;  // for comparing the samples' appearance with that of real images
   constexpr int64_t kMinHeldOut = 50;          // images, for testing the teacher
   const World& world = context_.world();
-  const GanConfig& gan = context_.gan();
-  const int64_t steps = world.iteration() * steps_in_iteration(algorithm_of(settings_), gan);
-  const bool generates_images = !gan.generator.sample.flat();
+  const GeneratorSpec& spec = *context_.networks().generator();
+  const int64_t steps = world.iteration() * steps_in_iteration(context_);
+  const bool generates_images = !spec.sample.flat();
   if (steps < kMinSteps || !generates_images) return {};
   if (!data_.sites && !world.is_server()) return {};  // Without sites, rank 0 has all images and checks alone.
   Generator generator(context_.device(), output_.spec());
   generator.set(components);
   const DiagnosticSamples samples = diagnostic_samples(generator);
-  const bool has_trained_teacher = gan.teacher && gan.teacher->steps >= TeacherConfig::kMinSteps;
-  const auto teacher = has_trained_teacher ? output_.teacher() : nullptr;
+  for (const auto& add_on : context_.networks().add_ons)
+    if (add_on->is_worth_checking()) add_on->attach_to(generator);
+  const auto& teacher = generator.teacher();
   // Samples that contain real conditions are only as varied as those.
-  const bool compares_looks = steps >= kMinStepsForLooks && gan.generator.condition_channels == 0;
+  const bool compares_looks = steps >= kMinStepsForLooks && spec.condition_channels == 0;
   const auto inspect = [&](const Dataset& real, const std::vector<int32_t>& indices, double share) {
     return inspect_site(samples, teacher.get(), real, indices, share, compares_looks);
   };
@@ -205,7 +207,7 @@ Diagnosis RunEvaluator::diagnose_collapse(const std::vector<MixtureComponent>& c
     sites = inspect_sites(context_, *data_.sites, inspect);
   else
     sites.push_back({.share = 1, .class_counts = data_.train.class_counts(), .report = inspect(data_.train, {}, 1)});
-  Diagnosis diagnosis = diagnose_generator(sites, gan.generator);
+  Diagnosis diagnosis = diagnose_generator(sites, spec);
   if (diagnosis.kind != Diagnosis::kCollapsed) diagnosis = diagnose_divergence().value_or(diagnosis);
   // Judge the teacher on held-out images if there are enough, because it can memorize even meaningless training labels.
   if (teacher && !data_.sites && data_.test && data_.test->classes() > 0 && data_.test->count() >= kMinHeldOut) {
@@ -249,7 +251,8 @@ void RunEvaluator::save_state(nlohmann::json& state) const {
 
 void RunEvaluator::load_state(const UntrustedJson& state) {
   time_.set_seconds(state.at("seconds_evaluating").number(0, 1e12));
-  output_.set_top_mixture(state.at("ranked_first").integer(-1, context_.gan().workers - 1));
+  if (!state.contains("scores")) return;  // The program named no generator when it wrote the checkpoint.
+  output_.set_top_mixture(state.at("ranked_first").integer(-1, context_.workload().workers - 1));
   if (!context_.world().is_server()) return;
   scores_json_ = std::make_shared<const nlohmann::json>(state.at("scores").unchecked());
   best_.reset();

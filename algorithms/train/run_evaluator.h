@@ -8,7 +8,7 @@
 
 #include <nlohmann/json_fwd.hpp>
 
-#include "algorithms/core/algorithm.h"
+#include "algorithms/core/program.h"
 #include "algorithms/metrics/diagnosis.h"
 #include "algorithms/metrics/evaluation.h"
 #include "algorithms/train/observer.h"
@@ -22,7 +22,7 @@ namespace agon {
 class RunEvaluator {
  public:
   /// Creates the evaluator of a run, without loading a feature extractor. The arguments must outlive it.
-  RunEvaluator(const Settings& settings, const DataSource& data, TrainContext& context, Algorithm& algorithm,
+  RunEvaluator(const Settings& settings, const DataSource& data, TrainContext& context, Program& program,
                OutputGenerator& output, const Observers& observers);
 
   /// Sets the folder for a newly trained feature extractor, used if no cache folder is writable.
@@ -32,8 +32,8 @@ class RunEvaluator {
 
   /// Checks that the run can be evaluated, and loads eval.extractor if it names a file. Throws Error otherwise.
   void open_input_files();
-  /// Gives the algorithm an Evaluator if it needs one for training.
-  void attach_to_algorithm();
+  /// Gives the program a TrainDistance if it needs one.
+  void attach_to_program();
 
   /// Scores the algorithm's generators, or its mixtures, and calls Observer::on_best_generator() and on_evaluate() on
   /// rank 0. Collective: every rank must call it.
@@ -79,7 +79,7 @@ class RunEvaluator {
   const Settings& settings_;
   const DataSource& data_;
   TrainContext& context_;
-  Algorithm& algorithm_;
+  Program& program_;
   OutputGenerator& output_;
   const Observers& observers_;
   std::string extractor_folder_;

@@ -3,7 +3,7 @@
 #include <filesystem>
 #include <nlohmann/json.hpp>
 
-#include "algorithms/generator/teacher.h"
+#include "algorithms/generator/generator.h"
 #include "engine/checkpoint/checkpoint_files.h"
 #include "engine/config/toml.h"
 #include "engine/io/folder.h"
@@ -67,6 +67,19 @@ std::string generator_file(const std::string& path) {
        "{} holds no generator.safetensors; a run writes it at its first checkpoint, and a loop of one's own with "
        "Model::save()",
        path);
+}
+
+std::string snapshot_of(const std::string& checkpoint) {
+  const std::string name = fs::path(checkpoint).filename();
+  return Folder::holding(checkpoint) / ("generator" + name.substr(std::min(name.find('-'), name.size())));
+}
+
+std::string model_file(const std::string& path) {
+  std::string file = generator_file(path);
+  if (!fs::path(file).filename().string().starts_with("iteration-") || !SafetensorsFile::open(file).is_checkpoint())
+    return file;
+  std::string snapshot = snapshot_of(file);
+  return fs::exists(snapshot) && SafetensorsFile::open(snapshot).metadata("teacher").empty() ? snapshot : file;
 }
 
 }  // namespace agon

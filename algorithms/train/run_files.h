@@ -26,4 +26,10 @@ std::string generator_file(const std::string& path);
 /// overwrite, such as one from a newer version.
 void check_formats(const std::string& folder);
 
+/// Returns the path at which a run keeps the generator, or else the first model, that it had at its `checkpoint`.
+std::string snapshot_of(const std::string& checkpoint);
+
+/// Works like generator_file(), but returns the snapshot_of() a checkpoint if that exists and needs no teacher.
+std::string model_file(const std::string& path);
+
 }  // namespace agon

@@ -14,7 +14,6 @@
 
 #include "algorithms/core/context.h"
 #include "algorithms/core/plugins.h"
-#include "algorithms/generator/teacher.h"
 #include "algorithms/train/code_history.h"
 #include "algorithms/train/run_files.h"
 #include "datasets/image/scatter_plot.h"
@@ -138,12 +137,20 @@ json cell_json(const CellMetrics& cell) {
   return object;
 }
 
-/// Removes the snapshots of the best generator whose checkpoints have been deleted.
-void prune_best_snapshots(const Folder& checkpoints) {
+/// Makes `snapshot` a copy of `file`. A hard link suffices, because the file is replaced and never modified in place.
+void keep_snapshot(const std::string& file, const std::string& snapshot) {
+  std::error_code error;
+  fs::remove(snapshot, error);
+  fs::create_hard_link(file, snapshot, error);
+  if (error) write_atomically(snapshot, read_text(file));
+}
+
+/// Removes the snapshots of the latest and the best generator whose checkpoints have been deleted.
+void prune_snapshots(const Folder& checkpoints) {
   std::error_code ignored;
   for (const std::string& file : checkpoints.list(""))
     if (const std::string name = fs::path(file).filename();
-        name.starts_with(kBestPrefix) && !checkpoints.has("iteration" + name.substr(std::strlen(kBestPrefix))))
+        name.starts_with("generator-") && !checkpoints.has("iteration" + name.substr(name.rfind('-'))))
       fs::remove(file, ignored);
 }
 
@@ -321,12 +328,12 @@ void RunFolder::on_evaluate(int64_t iteration, double seconds_training, const Sc
   line["seconds_training"] = seconds_training;
   line["seconds_simulated"] = trainer_->seconds_simulated();
   line["bytes"] = trainer_->context().world().comm_stats().total().bytes;
+  line["flops"] = trainer_->context().world().comm_stats().flops();
   metrics_->append(json_text(line));
 }
 
 void RunFolder::on_best_generator(const Generator& generator) {
-  if (generator.teacher()) generator.teacher()->save(*folder_ / kTeacherFile, generator.spec().provenance);
-  generator.save(*folder_ / kBestGeneratorFile);
+  generator.save_with_teacher(*folder_ / kBestGeneratorFile);
 }
 
 void RunFolder::on_event(const Event& event) {
@@ -356,22 +363,21 @@ void RunFolder::on_sample_cell(int64_t iteration, int64_t cell, const Image& plo
 }
 
 void RunFolder::on_before_checkpoint() {
-  if (const std::string best = *folder_ / kBestGeneratorFile; fs::exists(best)) {
-    const std::string snapshot = *folder_ / best_snapshot(trainer_->iteration());
-    std::error_code link_error;  // A hard link suffices, because the file is replaced and never modified in place.
-    fs::create_hard_link(best, snapshot, link_error);
-    if (link_error) write_atomically(snapshot, read_text(best));
-  }
+  if (const std::string best = *folder_ / kBestGeneratorFile; fs::exists(best))
+    keep_snapshot(best, *folder_ / best_snapshot(trainer_->iteration()));
   metrics_->sync();
 }
 
-void RunFolder::save(const Summary& summary, const TrainedModels& models) {
-  models.save(*folder_);
+std::string RunFolder::save(const Summary& summary, const TrainedModels& models) {
+  std::string first = models.save(*folder_);
   write_atomically(*folder_ / "summary.json", json_text(summary.to_json(), 2) + "\n");
+  return first;
 }
 void RunFolder::on_checkpoint(const Summary& summary, const TrainedModels& models) {
-  save(summary, models);
-  prune_best_snapshots(Folder(checkpoint_folder(path_)));
+  const Folder checkpoints(checkpoint_folder(path_));
+  if (const std::string first = save(summary, models); !first.empty())
+    keep_snapshot(first, snapshot_of(checkpoints / fmt::format("iteration-{:09}.safetensors", summary.iterations)));
+  prune_snapshots(checkpoints);
 }
 void RunFolder::on_reschedule(const Settings& settings) {
   folder_->write("config.toml", config_start_ + settings.to_toml(/*with_descriptions=*/true));

@@ -88,7 +88,8 @@ class RunFolder : public Observer {
 
  private:
   void check_no_overwrite(bool resume) const;
-  void save(const Summary& summary, const TrainedModels& models);
+  /// Writes the models and the summary, and returns the result of TrainedModels::save().
+  std::string save(const Summary& summary, const TrainedModels& models);
   std::string sample_path(int64_t iteration) const;
 
   std::string path_;

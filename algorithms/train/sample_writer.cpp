@@ -117,8 +117,8 @@ void SampleWriter::write_cell(int64_t cell, Generator& generator) {
 }
 
 std::vector<float> SampleWriter::sample_points(Generator& generator, int64_t count) const {
-  const std::vector<int32_t> labels = context_.gan().generator.cycled_labels(count);
-  return plane_coordinates(generate_floats(generator, labels, context_.gan().seed), count);
+  const std::vector<int32_t> labels = context_.networks().generator()->cycled_labels(count);
+  return plane_coordinates(generate_floats(generator, labels, context_.workload().seed), count);
 }
 
 SampleWriter::Grid SampleWriter::sample_grid(Generator& generator, int64_t side) const {
@@ -134,14 +134,15 @@ SampleWriter::Grid SampleWriter::sample_grid(Generator& generator, int64_t side)
     const auto [channels, height, width] = plot_shape(shape.channels, shape.height, shape.width);
     shape = {height, width, channels};
   }
-  const std::vector<int32_t> classes = context_.gan().generator.learned_labels();  // the same in all grids of a run
+  const std::vector<int32_t> classes =
+      context_.networks().generator()->learned_labels();  // the same in all grids of a run
   const auto [rows, columns] = preview_layout(shape, spec.classes > 0 ? std::ssize(classes) : 0, side);
   if (rows * columns == 0) return {};  // Not even one image fits.
   std::vector<int32_t> labels;
   for (int64_t i = 0; i < rows * columns; ++i) labels.push_back(spec.classes > 0 ? classes[i / columns] : 0);
   std::vector<int32_t> indices(labels.size());
   std::iota(indices.begin(), indices.end(), 0);
-  const uint64_t seed = context_.gan().seed;
+  const uint64_t seed = context_.workload().seed;
   if (has_masks) {
     SampleAnnotations annotations;
     const std::vector<uint8_t> images = generator.images(labels, seed, RandomStream::kSampling, 0, &annotations);

@@ -7,9 +7,8 @@
 
 #include "algorithms/core/options.h"
 #include "algorithms/core/plugins.h"
-#include "algorithms/generator/teacher.h"
 #include "algorithms/train/plan.h"
-#include "algorithms/train/run_files.h"
+#include "algorithms/train/program_networks.h"
 #include "engine/comm/transport.h"
 #include "engine/io/folder.h"
 #include "engine/io/formats.h"
@@ -45,12 +44,8 @@ nlohmann::json Summary::to_json() const {
 }
 
 std::string TrainedModels::save(const Folder& folder) const {
-  if (generator) {
-    if (generator->teacher()) generator->teacher()->save(folder / kTeacherFile, generator->spec().provenance);
-    generator->save(folder / "generator.safetensors");
-    return folder / "generator.safetensors";
-  }
-  for (const auto& [name, network, weights, is_own] : of_program) {
+  if (generator) generator->save_with_teacher(folder / "generator.safetensors");
+  for (const auto& [name, network, weights, is_own] : results) {
     ModelMetadata metadata = describe_model(*network);
     // For a network that takes an image, record how the data were read, so that `agon sample` reads new images alike.
     if (!network->input(network->inputs() - 1).flat()) {
@@ -59,17 +54,17 @@ std::string TrainedModels::save(const Folder& folder) const {
     }
     write_model_file(folder / (name + ".safetensors"), model_kind(*network), *network, {weights}, metadata);
   }
-  return of_program.empty() ? "" : folder / (of_program.front().name + ".safetensors");
+  if (generator) return folder / "generator.safetensors";
+  return results.empty() ? "" : folder / (results.front().name + ".safetensors");
 }
 
 Summary detail::summarize(TrainContext& context, const GeneratorWeights& generator) {
-  const GanConfig& gan = context.gan();
   Summary summary;
   summary.iterations = context.world().iteration();
   summary.planned_iterations = context.schedule().last();
   summary.seconds_simulated = context.trace().clock().seconds();
-  summary.workers = gan.workers;
-  summary.parameters = parameter_counts(context);
+  summary.workers = context.workload().workers;
+  summary.parameters = context.networks().parameter_counts();
   summary.comm_stats = context.world().comm_stats();
   summary.weights_hash = weights_hash(generator);
   summary.code_hash = code_hash(context.config().algorithm.name);

@@ -3,23 +3,26 @@
 #include <algorithm>
 #include <nlohmann/json.hpp>
 #include <optional>
+#include <ranges>
 #include <set>
 #include <utility>
 #include <vector>
 
 #include "algorithms/core/options.h"
 #include "algorithms/core/registry.h"
+#include "algorithms/settings/complete_settings.h"
 #include "algorithms/train/checkpointer.h"
-#include "algorithms/train/choose_settings.h"
 #include "algorithms/train/deadline.h"
 #include "algorithms/train/fingerprint.h"
 #include "algorithms/train/membership_manager.h"
 #include "algorithms/train/participation.h"
+#include "algorithms/train/plan.h"
 #include "algorithms/train/progress_logger.h"
 #include "algorithms/train/run_outputs.h"
 #include "algorithms/train/stopwatch.h"
 #include "datasets/held_out.h"
 #include "engine/comm/transport.h"
+#include "engine/distributed/training_loop.h"
 #include "engine/nn/graph/self_check.h"
 #include "kernels/runtime/log.h"
 
@@ -47,18 +50,21 @@ struct Trainer::Impl {
         settings(run_settings),
         data(run_data),
         context(settings, data, ranks),
-        algorithm(make_algorithm(context)),
+        program(make_algorithm(context)),
         fingerprint(run_fingerprint(settings, context, data)),
-        outputs(make_outputs(context, *algorithm, data, observers)),
+        outputs(context, *program, data, observers),
         run(context.config().run),
         checkpointer(context, observers, fingerprint, run.keep_checkpoints),
-        membership(settings, context, *algorithm, observers, checkpointer, rolls_back),
-        progress(context, *algorithm, observers) {
+        membership(settings, context, *program, observers, checkpointer, rolls_back),
+        progress(context, *program, observers) {
     context.schedule() = RunSchedule(iterations_of(settings), run.rescheduled);
     if (data.test && !data.sites) check_alike(data.train, data.train.name(), *data.test, data.test->name());
     // Run the self-check once for each network.
     std::set<const Network*> checked;
-    for (const auto& [name, model] : context.state().models())
+    std::vector<BatchedModel*> models{std::from_range, context.state().models() | std::views::values};
+    for (const Model& model : context.world().loop().models)
+      if (!model.impl().holders.empty()) models.push_back(&model.batched());
+    for (BatchedModel* model : models)
       if (!rolls_back && model->capacity() > 0 && checked.insert(&model->network()).second) self_check(*model);
     check_fingerprints_agree(processes(), fingerprint);
     // Sites in other processes have their settings from the server, which keeps its own keys to itself.
@@ -96,14 +102,14 @@ struct Trainer::Impl {
   /// Prepares the first iteration of a new, resumed or rejoined run.
   void begin() {
     progress.publish_iteration();
-    if (!resumed && iteration() == 0) outputs->initialize();
+    if (!resumed && iteration() == 0) outputs.initialize();
     if (rolled_back)
       membership.roll_back(workers_without_state);
     else if (resumed)
       membership.resume(workers_without_state, sites_can_rejoin());
     progress.begin_interval(training_time.seconds());
     saved = iteration() > 0;  // A resumed run already has this checkpoint.
-    outputs->begin();
+    outputs.begin();
     const RunSchedule& schedule = context.schedule();
     const bool has_fixed_end = schedule.longest_after(schedule.last()) == 0;  // as a finished run has recorded it
     if (iteration() == 0 && context.world().is_server() && has_fixed_end)
@@ -154,7 +160,7 @@ struct Trainer::Impl {
     const std::string changes_before = schedule.text();
     for (Stopwatch* watch : {&elapsed_time, &training_time}) watch->start();  // Brings seconds() up to date.
     deadline_check = deadline.update(schedule, iteration(), elapsed_time.seconds(), training_time.seconds(),
-                                     algorithm->min_iterations(/*turns=*/1));
+                                     program->min_iterations(/*turns=*/1));
     deadline_check = std::min(deadline_check, schedule.last());
     // Fix the end once it is reached, so that a resumed or repeated run is not lengthened.
     if (iteration() == schedule.last() && schedule.longest_after(iteration()) > 0)
@@ -187,7 +193,7 @@ struct Trainer::Impl {
 
   void run_iteration() {
     context.world().next_iteration();
-    algorithm->run_iteration();
+    program->run_iteration();
     context.device()->flush();
     context.trace().finish(context.membership().alive());
     membership.apply_schedule();
@@ -226,8 +232,8 @@ struct Trainer::Impl {
     RunResult result = gather_result();
     // Sites check the final generator on their own images. Rank 0 keeps the result in case all of them fail meanwhile.
     if (data.sites && context.world().is_server() && !unfinished()) unchecked = result;
-    if (data.sites && context.world().is_distributed()) outputs->broadcast(result);
-    if (!unfinished()) outputs->diagnose(result);
+    if (data.sites && context.world().is_distributed()) outputs.broadcast(result);
+    if (!unfinished()) outputs.diagnose(result);
     membership.report_incidents();
     membership.check_consistency();
     processes().final_barrier();
@@ -252,12 +258,12 @@ struct Trainer::Impl {
 
   void evaluate() {
     evaluated_at = iteration();
-    outputs->evaluate(training_time.seconds());
+    outputs.evaluate(training_time.seconds());
   }
 
   void write_samples() {
     sampled = true;
-    outputs->write_samples();
+    outputs.write_samples();
   }
 
   void save_checkpoint() {
@@ -266,7 +272,7 @@ struct Trainer::Impl {
     progress.publish_saving();
     membership.report_incidents();
     nlohmann::json state = {{"seconds_training", training_time.seconds()}, {"events", to_json(membership.events())}};
-    outputs->save_state(state);
+    outputs.save_state(state);
     checkpointer.save(state, [&] {
       RunResult result = gather_result();
       result.summary.interrupted = true;  // This is the result if the run never continues.
@@ -279,9 +285,9 @@ struct Trainer::Impl {
   CheckpointTarget checkpoint_target() {
     const auto load_state = [this](const UntrustedJson& state) {
       training_time.set_seconds(state.at("seconds_training").number(0, 1e12));
-      outputs->load_state(state);
+      outputs.load_state(state);
       elapsed_time.set_seconds(training_time.seconds() + state.at("seconds_evaluating").number(0, 1e12));
-      membership.set_events(events_from_json(state.at("events"), context.gan().workers));
+      membership.set_events(events_from_json(state.at("events"), context.workload().workers));
     };
     const auto mismatch = [this](const std::string& stored) -> std::string {
       // The batch size may change on resume, unless there are per-worker buffers, whose size depends on it.
@@ -293,19 +299,19 @@ struct Trainer::Impl {
   }
 
   RunResult gather_result() {
-    RunResult result = outputs->gather();
+    RunResult result = outputs.gather();
     const double seconds = training_time.seconds();
     result.summary.seconds_training = seconds;
     if (seconds > 0) result.summary.iterations_per_second = static_cast<double>(iteration() - rejoined_at) / seconds;
     membership.report_incidents();
     result.summary.events = membership.events();
-    add_participation(context, *algorithm, data, result.summary);
+    add_participation(context, *program, data, result.summary);
     return result;
   }
 
   /// Passes a result to the observers. Moves its weights out.
   void notify(void (Observer::*callback)(const Summary&, const TrainedModels&), RunResult& result) {
-    const TrainedModels models = outputs->models(result);
+    const TrainedModels models = outputs.models(result);
     for (const auto& observer : observers) ((*observer).*callback)(result.summary, models);
   }
 
@@ -344,10 +350,10 @@ struct Trainer::Impl {
   const Settings settings;
   const DataSource data;
   TrainContext context;
-  const std::unique_ptr<Algorithm> algorithm;
+  const std::unique_ptr<Program> program;
   const std::string fingerprint;
   Observers observers;
-  const std::unique_ptr<RunOutputs> outputs;
+  RunOutputs outputs;
   const RunConfig::Run& run;
 
   // The actions around the algorithm.
@@ -374,8 +380,9 @@ struct Trainer::Impl {
 
 Trainer::Trainer(const Settings& settings, const DataSource& data, const std::shared_ptr<Communicator>& processes) {
   const DataShape shape = shape_of(data);
-  impl_ = std::make_unique<Impl>(is_complete(settings, shape) ? settings : choose_settings(settings, shape, *processes),
-                                 data, processes);
+  const Settings complete = is_complete(settings, shape) ? settings : complete_settings(settings, shape, *processes);
+  if (needs_auto_config(settings)) warn_about_memory(complete, shape, *processes);
+  impl_ = std::make_unique<Impl>(complete, data, processes);
 }
 Trainer::~Trainer() = default;
 
@@ -384,12 +391,12 @@ void Trainer::add_observer(std::shared_ptr<Observer> observer) { impl_->observer
 void Trainer::set_checkpoint_folder(const std::string& folder) {
   impl_->inputs.checkpoint_folder = folder;
   impl_->checkpointer.set_folder(folder);
-  impl_->outputs->set_extractor_output(folder, impl_->inputs.extractor_callback);
+  impl_->outputs.set_extractor_output(folder, impl_->inputs.extractor_callback);
 }
 
 void Trainer::set_extractor_callback(ExtractorCallback callback) {
   impl_->inputs.extractor_callback = std::move(callback);
-  impl_->outputs->set_extractor_output(impl_->inputs.checkpoint_folder, impl_->inputs.extractor_callback);
+  impl_->outputs.set_extractor_output(impl_->inputs.checkpoint_folder, impl_->inputs.extractor_callback);
 }
 
 void Trainer::set_progress_counter(std::atomic<int64_t>& counter) {
@@ -397,7 +404,7 @@ void Trainer::set_progress_counter(std::atomic<int64_t>& counter) {
   impl_->progress.set_counter(counter);
 }
 
-void Trainer::open_input_files(bool resumes) { impl_->outputs->check_inputs(resumes); }
+void Trainer::open_input_files(bool resumes) { impl_->outputs.check_inputs(resumes); }
 
 bool Trainer::resume() {
   impl_->has_begun = false;
@@ -497,13 +504,13 @@ Summary Trainer::fit() {
   return fit(never);
 }
 
-Generator Trainer::generator() const { return impl_->outputs->generator(); }
+Generator Trainer::generator() const { return impl_->outputs.generator(); }
 
 int64_t Trainer::iteration() const { return impl_->iteration(); }
 double Trainer::seconds_simulated() const { return impl_->context.trace().clock().seconds(); }
 const Settings& Trainer::settings() const { return impl_->context.settings(); }
 const DataSource& Trainer::data() const { return impl_->data; }
-Algorithm& Trainer::algorithm() { return *impl_->algorithm; }
+Program& Trainer::algorithm() { return *impl_->program; }
 TrainContext& Trainer::context() { return impl_->context; }
 const TrainContext& Trainer::context() const { return impl_->context; }
 

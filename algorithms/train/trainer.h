@@ -7,8 +7,8 @@
 #include <memory>
 #include <string>
 
-#include "algorithms/core/algorithm.h"
 #include "algorithms/core/options.h"
+#include "algorithms/core/program.h"
 #include "algorithms/generator/generator.h"
 #include "algorithms/presets/resolve_settings.h"
 #include "algorithms/train/observer.h"
@@ -20,7 +20,7 @@ namespace agon {
 
 struct ExtractorProgress;
 
-/// Trains a GAN with the algorithm that the settings name, and handles logging, evaluation, samples, checkpoints and
+/// Runs the Program that the settings name, and handles logging, evaluation, samples, checkpoints and
 /// worker failures.
 ///
 ///   Trainer trainer(resolve_settings(toml, "my_trainer", {}), {.train = dataset});
@@ -48,8 +48,8 @@ class Trainer {
   /// checkpoint or waits for one. It must outlive the run.
   void set_progress_counter(std::atomic<int64_t>& counter);
   /// Opens eval.extractor (if the run evaluates) and generator.init_from (unless it `resumes`), so that a bad file is
-  /// reported before any output exists. Optional: otherwise they are opened on first use. For a Program, makes a dry
-  /// run.
+  /// reported before any output exists. Optional: otherwise they are opened on first use. Also makes a dry run, which
+  /// finds mistakes in the program.
   void open_input_files(bool resumes);
 
   /// Loads the newest intact checkpoint in the checkpoint folder. Returns false if there is no checkpoint.
@@ -77,7 +77,7 @@ class Trainer {
   Summary fit();
 
   /// Returns a copy of the current generator on rank 0: the first one, or the top-ranked mixture. All ranks must
-  /// call it; the others get an untrained one. Throws Error(kUsage) for a Program.
+  /// call it; the others get an untrained one. Throws Error(kUsage) if the program names none.
   Generator generator() const;
   /// Returns the number of iterations completed.
   int64_t iteration() const;
@@ -87,11 +87,11 @@ class Trainer {
   const Settings& settings() const;
   /// Returns the run's data.
   const DataSource& data() const;
-  /// Returns the algorithm.
-  Algorithm& algorithm();
-  /// Returns the algorithm's context, which holds the world and the models.
+  /// Returns the program that algorithm.name selects.
+  Program& algorithm();
+  /// Returns the program's context, which holds the world and the models.
   TrainContext& context();
-  /// Returns the algorithm's context, read-only.
+  /// Returns the program's context, read-only.
   const TrainContext& context() const;
 
  private:

@@ -41,11 +41,10 @@ DataSource with_altered_worker(DataSource data, const Settings& settings, int64_
   return data;
 }
 
-/// Trains, and returns the hashes of a program's results, or of all generators of an algorithm.
+/// Trains, and returns the hashes of the program's results and of all its generators.
 std::vector<std::string> hashes_of_result(const Settings& settings, const DataSource& data) {
   Trainer trainer(settings, data);
   std::vector<std::string> hashes{trainer.fit().weights_hash};
-  if (dynamic_cast<Program*>(&trainer.algorithm())) return hashes;
   for (int64_t i = 1; i < trainer.algorithm().num_generators(); ++i)
     hashes.push_back(weights_hash(trainer.algorithm().generator_weights(i)));
   return hashes;

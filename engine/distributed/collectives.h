@@ -13,6 +13,7 @@
 
 #include "engine/comm/communicator.h"
 #include "engine/distributed/batch.h"
+#include "engine/distributed/local_replicas.h"
 #include "engine/distributed/screening.h"
 #include "engine/distributed/world.h"
 #include "engine/io/untrusted_json.h"
@@ -31,14 +32,6 @@ enum class AllReduceOrder {
 struct ScatterTarget {
   int64_t shift;  ///< worker n (counted from 1) gets batch (n + shift) mod k; not negative
   Batch to;       ///< [local workers, b, ...], overwritten
-};
-
-/// Describes the values that all_gather() accepts from untrusted workers.
-template <class T>
-struct ValidRange {
-  std::string subject;  ///< names the values in reports; empty to accept any value
-  T min, max;           ///< inclusive
-  T fallback;           ///< replaces all values of a worker that sends one out of range
 };
 
 namespace collectives {

@@ -113,4 +113,11 @@ GeneratorWeights fetch_model(const World& world, const BatchedModel& models, int
   return weights;
 }
 
+void broadcast_weights(const World& world, const Network& network, GeneratorWeights& model) {
+  model.weights.resize(network.parameters());
+  model.state.resize(network.state());
+  for (std::vector<float>* values : {&model.weights, &model.state})
+    world.processes().broadcast(values->data(), values->size() * sizeof(float));
+}
+
 }  // namespace agon

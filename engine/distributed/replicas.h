@@ -34,4 +34,7 @@ void update_halo(World& world, const Neighbors& neighbors, BatchedModel& models)
 /// turn. If no model is finite, returns the last one tried.
 GeneratorWeights fetch_model(const World& world, const BatchedModel& models, int64_t worker);
 
+/// Overwrites `model`, which holds the weights of a `network`, with that of rank 0. Records no traffic.
+void broadcast_weights(const World& world, const Network& network, GeneratorWeights& model);
+
 }  // namespace agon

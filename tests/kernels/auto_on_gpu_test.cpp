@@ -73,7 +73,7 @@ std::map<std::string, std::vector<float>> gradients_on(const std::string& device
                                                        const DataSource& data) {
   settings.set("run.device=" + device);
   TrainContext context(settings, data);
-  const std::unique_ptr<Algorithm> algorithm = make_algorithm(context);
+  const std::unique_ptr<Program> algorithm = make_algorithm(context);
   // R3GAN's branches and biases start at zero, which hides layers, and leaves ReLUs in a cutout to rounding errors.
   for (const auto& [name, model] : context.state().models())
     if (const int64_t P = model->network().parameters(); context.gan().burn_in().iterations > 0) {

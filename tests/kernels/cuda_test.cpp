@@ -269,7 +269,7 @@ class Iterations {
 
  private:
   TrainContext context_;
-  std::unique_ptr<Algorithm> algorithm_;
+  std::unique_ptr<Program> algorithm_;
 };
 
 TEST_F(GraphTest, AnIterationIsOneLaunchWithoutWaitsOrAllocations) {

@@ -110,7 +110,7 @@ class Utilization : public EmulatedGpu, public testing::WithParamInterface<Workl
     std::ranges::copy(GetParam().overrides, std::back_inserter(overrides));
     return complete_settings(open_settings(overrides), shape_of(data_), *local_communicator());
   }
-  static void iterate(TrainContext& context, Algorithm& algorithm, int count) {
+  static void iterate(TrainContext& context, Program& algorithm, int count) {
     for (int i = 0; i < count; ++i) {
       context.world().next_iteration();
       algorithm.run_iteration();
@@ -126,7 +126,7 @@ class Utilization : public EmulatedGpu, public testing::WithParamInterface<Workl
 TEST_P(Utilization, ASteadyIterationIsAFewGraphs) {
   setenv("AGON_CUDA_ALGO", "cublas", 1);                                // Timing would take longer than the test.
   TrainContext context(settings_for(kT4, {"teacher.steps=0"}), data_);  // Its rounds are not steady iterations.
-  const std::unique_ptr<Algorithm> algorithm = make_algorithm(context);
+  const std::unique_ptr<Program> algorithm = make_algorithm(context);
   const bool takes_turns = algorithm_of(context.settings()).takes_turns;
   // The EMA's decay is constant from iteration 128 to 255.
   context.rng().set_iteration(std::max<int64_t>(128, context.gan().backbone_start));
@@ -154,7 +154,7 @@ TEST_P(Utilization, NoGraphIsLarge) {
   setenv("AGON_CUDA_ALGO", "cublas", 1);
   for (const Gpu& gpu : {kT4, kH100}) {
     TrainContext context(settings_for(gpu), data_);
-    const std::unique_ptr<Algorithm> algorithm = make_algorithm(context);
+    const std::unique_ptr<Program> algorithm = make_algorithm(context);
     start_heads(context);
     iterate(context, *algorithm, algorithm_of(context.settings()).takes_turns ? 2 : 12);
     fmt::print("{}: {} nodes\n", gpu.name, control().largest_graph);
@@ -204,7 +204,7 @@ TEST_P(Utilization, EveryKernelFillsTheGpu) {
     setenv("AGON_CUDA_ALGO", "tiles", 1);  // The libraries choose their own grids.
     const auto checker = std::make_shared<GridChecker>(control());
     TrainContext context(settings, data_, local_communicator(), checker);
-    const std::unique_ptr<Algorithm> algorithm = make_algorithm(context);
+    const std::unique_ptr<Program> algorithm = make_algorithm(context);
     start_heads(context);
     iterate(context, *algorithm, algorithm_of(settings).takes_turns ? 1 : 4);
     EXPECT_GT(checker->operations, 40);
@@ -234,7 +234,7 @@ TEST(ColorDefault, KeepsItsNumberOfOperations) {
   const auto device = std::make_shared<CountingDevice>();
   Settings settings = auto_config(training::settings_of(preset("auto").toml, {}), data);
   TrainContext context(settings, data_of({"", data.sample, data.count}), local_communicator(), device);
-  const std::unique_ptr<Algorithm> algorithm = make_algorithm(context);
+  const std::unique_ptr<Program> algorithm = make_algorithm(context);
   context.rng().set_iteration(context.gan().backbone_start);
   std::vector<int64_t> counts;
   for (int i = 0; i < 9; ++i) {
@@ -297,7 +297,7 @@ TEST_F(EmulatedGpu, R3ganFitsBesideItsDataThroughTheBurnIn) {
   ASSERT_EQ(settings.text("gan.loss"), "relativistic");
   control().used_by_others = 18'000 * shape.sample.size();
   TrainContext context(settings, data);
-  const std::unique_ptr<Algorithm> algorithm = make_algorithm(context);
+  const std::unique_ptr<Program> algorithm = make_algorithm(context);
   while (context.world().next_iteration(200)) {
     algorithm->run_iteration();
     context.device()->flush();
@@ -322,7 +322,7 @@ TEST_F(EmulatedGpu, TheDataStayOnTheGpuIfThePlanHasRoom) {
     EXPECT_EQ(plan.contains("streamed"), streams) << plan;
     EXPECT_EQ(plan["cudnn"], memory / 12);
     TrainContext context(settings, data, local_communicator(), gpu);
-    const std::unique_ptr<Algorithm> algorithm = make_algorithm(context);
+    const std::unique_ptr<Program> algorithm = make_algorithm(context);
     while (context.world().next_iteration(2)) algorithm->run_iteration();
     gpu->synchronize();
     EXPECT_LE(gpu->memory_bytes(), plan["total"]) << plan;

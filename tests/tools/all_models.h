@@ -16,6 +16,10 @@ class WithAllModels : public P {
     if (mode_ != "initial") P::iterate();
   }
 
+  std::vector<agon::Model> generator_models() override {
+    return mode_.empty() ? P::generator_models() : std::vector<agon::Model>();
+  }
+
   std::vector<agon::Model> results() override {
     if (mode_.empty()) return P::results();
     std::vector<agon::Model> models;

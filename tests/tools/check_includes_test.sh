@@ -42,6 +42,8 @@ expect fail engine/nn/graph/batched_model.cpp '  #  include "datasets/dataset.h"
 expect fail datasets/split.h '#include <algorithms/core/algorithm.h>' 'datasets must not include algorithms'
 expect fail algorithms/md_gan.cpp '#include "tools/cli/cli.h"' 'algorithms must not include tools'
 expect fail algorithms/md_gan.cpp '#include "engine/autograd/tape.h"' 'only the installed headers'
+expect fail algorithms/coevolution/fitness.cpp '#include "engine/autograd/tape.h"' 'only the installed headers'
+expect fail algorithms/train/trainer.cpp '#include "algorithms/gan/gan.h"' 'the trainer knows only Program'
 expect fail engine/nn/graph/batched_model.cpp '#include <oneapi/dnnl/dnnl.hpp>' 'private to kernels/cpu'
 expect fail kernels/cpu/device.cpp '#include <cuda_runtime.h>' 'private to kernels/cuda'
 expect fail engine/comm/open.cpp '#include <nccl.h>' 'private to engine/comm/nccl'
@@ -55,7 +57,7 @@ expect fail engine/distributed/world.cpp '#include "../kernels/device.h"' 'relat
 
 rm -rf "${tree:?}"/*
 mkdir -p "$tree"/algorithms/{core,train}
-echo '#include "algorithms/core/algorithm.h"' >"$tree/algorithms/train/trainer.h"
+echo '#include "algorithms/core/program.h"' >"$tree/algorithms/train/trainer.h"
 "$check" "$tree" >/dev/null || { echo "an include between sub-folders must pass"; failures=$((failures + 1)); }
 echo '#include "algorithms/train/trainer.h"' >"$tree/algorithms/core/options.cpp"
 [[ $("$check" "$tree") == *"core/options.cpp:1:"*"part of the cycle"* ]] || { echo "a cycle must fail"; failures=$((failures + 1)); }

@@ -36,7 +36,8 @@ class Faulty : public Program {
         bce_with_logits(D(real), std::getenv("OTHER_VERSION") ? 0.9 : 1) + bce_with_logits(D(fake.detach()), 0);
     D.step(total.add(makes("nan") ? loss * NAN : loss));
     G.step(bce_with_logits(D(fake), 1));
-    if (own.mistake == "secret" && (own.follows_advice ? world.every(5) : loss.item() > 0)) world.gather(real.detach());
+    if (own.mistake == "secret" && (own.follows_advice ? world.every(5) : loss.item() != 1))
+      world.gather(real.detach());
   }
 
   Value samples() override {

@@ -28,7 +28,7 @@ class ProgramTest(SitesTest):
         run = Path("runs/faulty-1")
         self.assertEqual(sorted(path.name for path in run.glob("samples/*")), ["000010.png", "000020.png"])
         self.assertEqual(summary(run)["parameters"], {"generator": 74, "discriminator": 33})
-        self.assertNotRegex((run / "config.toml").read_text(), r"\[(gan|teacher|eval)\]|\n(tflop|layers)")
+        self.assertNotRegex((run / "config.toml").read_text(), r"\[(gan|teacher)\]|\n(tflop|layers)")
         self.faulty(f"report {run} --out report.html")
         self.assertIn("&lt;total&gt;", Path("report.html").read_text())
         self.agon(f"sample {run}/generator.safetensors --count 3 --out points.safetensors").wait()
@@ -95,11 +95,11 @@ class ProgramTest(SitesTest):
     def test_refuses_what_its_code_decides_and_advises_its_own_commands(self):
         for flags, says in (("--set discriminator.learning_rate=2e-4", "discriminator.learning_rate does not apply"),
                             ("--set run.tflop=1", "run.tflop does not apply"), ("--set run.iterations=auto", "expected an integer"),
-                            ("--set algorithm.kappa=1", "unknown key"), ("md-gan-ring-mlp", 'expected the algorithm "faulty"'),
+                            ("--set algorithm.kappa=1", "algorithm.kappa"),
                             ("--sed 1", "See faulty_program train --help")):
             self.assertIn(says, self.faulty(f"train {flags}", 2))
         self.assertIn("algorithm.mistake", self.faulty("--help"))
-        self.assertNotRegex(self.faulty("--help") + self.faulty("train --help") + self.faulty("join --help"), "agon (train|serve|join)|presets")
+        self.assertNotRegex(self.faulty("--help") + self.faulty("train --help") + self.faulty("join --help"), "agon (train|serve|join)")
 
     def test_explains_mistakes_with_advice_that_works(self):
         for mistake, command, code, says in (("host-state", "check", 4, "context.state().add"),
@@ -190,7 +190,7 @@ class Pix2pixAtSitesTest(SitesTest):
             self.assertTrue(next(Path(f"site-{n}").glob("*/generator.safetensors")).read_bytes() == Path("run/generator.safetensors").read_bytes())
             self.assertTrue(events(f"site-{n}/audit.jsonl", "outgoing"))
         self.assertEqual([event["kind"] for event in summary("run")["events"]], ["lost", "joined"])
-        for checkpoint in Path("run/checkpoints").glob("*.safetensors"):
+        for checkpoint in Path("run/checkpoints").glob("iteration-*.safetensors"):
             data = checkpoint.read_bytes()
             header = json.loads(data[8:8 + int.from_bytes(data[:8], "little")])
             self.assertEqual([header[f"{model}.weights"]["shape"][0] for model in ("generator (model 0)", "discriminator (model 1)")], [1, 0])

@@ -17,6 +17,7 @@
 #include "datasets/name_list.h"
 #include "datasets/sites.h"
 #include "datasets/synthetic/synthetic.h"
+#include "engine/config/assignments.h"
 #include "engine/config/toml.h"
 #include "engine/io/files.h"
 #include "engine/io/folder.h"
@@ -205,6 +206,11 @@ HeaderSurvey describe_data(const Settings& settings, const SourceFiles& files, c
 
 }  // namespace
 
+SettingsSource defaults_of(const AlgorithmKind& kind) {
+  return {fmt::format("{}algorithm.name = {}", kind.make.uses_gan() ? "extends = \"auto\"\n" : "", to_toml(kind.name)),
+          "the defaults", kind.name};
+}
+
 SettingsSource settings_source(const std::string& name) {
   std::error_code ignored;
   const fs::path path(name);
@@ -217,6 +223,9 @@ SettingsSource settings_source(const std::string& name) {
     return {upgrade_config(read_text(config), config, ConfigUse::kResume), config,
             (fs::absolute(path) / "").lexically_normal().parent_path().filename().string()};
   }
+  if (const auto kind = algorithm_kinds().find(name);  // The built-in algorithms have presets.
+      kind != algorithm_kinds().end() && (&kind->second == main_program() || !kind->second.make.uses_gan()))
+    return defaults_of(kind->second);
   if (fs::exists(path, ignored))
     return {upgrade_config(read_text(name), name, ConfigUse::kStart), name, path.stem().string()};
   if (path.extension() == ".toml") fail(ErrorCode::kUsage, "the settings file {} does not exist", name);
@@ -256,7 +265,7 @@ Settings settings_of_config(const std::string& text, const std::string& config,
   return settings;
 }
 
-bool is_run_of_program(const std::string& folder) {
+bool is_foreign_run(const std::string& folder) {
   const std::string config = Folder(folder) / "config.toml";
   const json table = parse_toml(read_text(config), config);
   const json name = table.value("/algorithm/name"_json_pointer, json());
@@ -295,7 +304,7 @@ ReadOptions data_options(const std::vector<std::string>& assignments) {
 std::vector<std::string> read_like_run(const std::string& source, const std::string& data,
                                        const std::vector<std::string>& assignments) {
   for (const std::string& assignment : assignments)
-    if (const std::string key = assignment.substr(0, assignment.find('=')); is_table_key(key))
+    if (const std::string key = assigned_key(assignment); is_table_key(key))
       fail(ErrorCode::kUsage, "{} applies only where data enter; pass a table from agon data index, or a packed file",
            key);
   // A run records how it read its data in config.toml, and a site in a file of its own.
@@ -519,9 +528,9 @@ Generator generator_of_checkpoint(const Device& device, const std::string& file,
   const fs::path run = fs::absolute(file).parent_path().parent_path();
   if (!Folder(run).has("config.toml"))
     fail(ErrorCode::kData, "{} is a checkpoint outside a run folder; expected config.toml in {}", path, run.string());
-  if (is_run_of_program(run.string()))
+  if (is_foreign_run(run.string()))
     fail(ErrorCode::kUsage,
-         "expected a model file or a run folder, but {} is a checkpoint of a program, which only that can resume; pass "
+         "{} is a checkpoint of another program, which alone can read it; run this command with that program, or pass "
          "{}, which has the models of the run's end or last stop",
          path, run.string());
   Settings settings = settings_of_run(run.string(), {"run.device=" + device.name()}, frontend);
@@ -555,7 +564,7 @@ std::string unfinished_text(const SamplingSpec& spec) {
 Generator open_generator(std::shared_ptr<Device> device, const std::string& path, const Frontend& frontend, bool mean,
                          bool with_teacher) {
   constexpr int64_t kAttempts = 8;  // draws for a sample that the teacher rejects; see Generator::set_attempts()
-  const std::string file = generator_file(path);
+  const std::string file = mean ? generator_file(path) : model_file(path);
   const json summary = summary_beside(file);
   const auto for_sampling = [&](Generator generator) {
     if (!with_teacher) generator.set_teacher(nullptr);
@@ -572,7 +581,7 @@ Generator open_generator(std::shared_ptr<Device> device, const std::string& path
          "--mean needs all workers' generators, which {} does not contain; pass a checkpoint, "
          "RUN/checkpoints/iteration-N.safetensors",
          file);
-  const bool was_chosen_from_folder = file != path;
+  const bool was_chosen_from_folder = fs::is_directory(path);
   if (was_chosen_from_folder && file.ends_with(kBestGeneratorFile))
     frontend.print("agon: the run collapsed or diverged; using its best generator, {}\n", file);
   else if (was_chosen_from_folder)

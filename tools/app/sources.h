@@ -27,6 +27,8 @@ struct SettingsSource {
 /// Reads a preset, a TOML file, or a run folder's config.toml. A preset takes precedence over a path of the same name.
 /// Throws Error(kUsage) if there is none.
 SettingsSource settings_source(const std::string& preset_or_file);
+/// Returns the settings that select the program `kind`, and leave all else to its defaults.
+SettingsSource defaults_of(const AlgorithmKind& kind);
 
 /// Resolves `source` with the key=value `overrides`, like resolve_settings(). Also downloads the pretrained models that
 /// `overrides` name. The user has asked for those, so they need no known hash.
@@ -46,8 +48,8 @@ Settings settings_of_config(const std::string& text, const std::string& config,
 /// Returns a run's settings by section, for display. Keys that config.toml lacks get their defaults. If
 /// the settings cannot be resolved, for example without the run's plugin, returns config.toml as written.
 nlohmann::json recorded_settings(const std::string& folder);
-/// Returns true if `folder` holds the run of a user's own training program, whose settings this binary cannot resolve.
-bool is_run_of_program(const std::string& folder);
+/// Returns true if `folder` holds the run of a Program that this binary lacks.
+bool is_foreign_run(const std::string& folder);
 
 /// Returns the options with which a run reads its data. With sites, no option may be derived from the data, because all
 /// sites must read alike. Throws Error(kUsage) if the settings need file access that the user has not granted; see

@@ -8,8 +8,8 @@
 #include <nlohmann/json.hpp>
 #include <random>
 
-#include "algorithms/core/algorithm.h"
 #include "algorithms/core/context.h"
+#include "algorithms/core/program.h"
 #include "algorithms/core/registry.h"
 #include "algorithms/settings/complete_settings.h"
 #include "algorithms/train/plan.h"
@@ -62,7 +62,7 @@ int64_t memory_of_process(const std::string& name) {
 /// Returns the FLOPs and minimum memory traffic of one iteration. Per parameter, an Adam step moves 24 bytes (28 if
 /// the gradients pass through memory), and each forward or backward pass reads 4.
 Work minimum_work(TrainContext& context) {
-  Work min{.precision = context.gan().precision};
+  Work min{.precision = context.workload().precision};
   for (const CostTrace::Entry& entry : context.trace().entries())
     if (const auto* work = std::get_if<ComputeEvent>(&entry)) {
       min.flops += work->flops * static_cast<double>(work->participants->size());
@@ -94,12 +94,18 @@ DataShape capped_data_shape(const Settings& settings) {
   return shape;
 }
 
+/// Returns data of `shape` to time a run on: noise, unless its program may read masks, conditions or attributes.
+DataSource timing_data(const Settings& settings, const DataShape& shape) {
+  const bool has_columns = shape.conditions || shape.annotations != AnnotationInfo();
+  return has_columns ? app::open_data(settings) : random_dataset(shape);
+}
+
 /// Returns a runner of five iterations: one for setup, and four that cover one period of a lazy gradient penalty.
 IterationRunner few_iterations(Settings settings) {
   settings.set_text("world.transport", "host");  // NCCL needs a CUDA stream, which Recorder lacks.
   return [=](const std::shared_ptr<Device>& device, const std::function<void()>& after_each) {
-    TrainContext context(settings, random_dataset(capped_data_shape(settings)), local_communicator(), device);
-    const std::unique_ptr<Algorithm> algorithm = make_algorithm(context);
+    TrainContext context(settings, timing_data(settings, capped_data_shape(settings)), local_communicator(), device);
+    const std::unique_ptr<Program> algorithm = make_algorithm(context);
     for (int i = 0; i < 5; ++i) {
       context.world().next_iteration();
       algorithm->iterate();
@@ -142,7 +148,7 @@ struct IterationSeconds {
   double queueing;  ///< the host's time to enqueue it
 };
 
-IterationSeconds time_iterations(TrainContext& context, Algorithm& algorithm, int64_t count) {
+IterationSeconds time_iterations(TrainContext& context, Program& algorithm, int64_t count) {
   const auto start = Clock::now();
   for (int64_t i = 0; i < count; ++i) {
     context.world().next_iteration();
@@ -160,7 +166,7 @@ IterationSeconds time_iterations(TrainContext& context, Algorithm& algorithm, in
 constexpr int64_t kMaxDefaultIterations = 100000;
 
 /// Estimates how many iterations take three seconds, by timing a few.
-int64_t default_iteration_count(TrainContext& context, Algorithm& algorithm) {
+int64_t default_iteration_count(TrainContext& context, Program& algorithm) {
   constexpr double kSeconds = 3;
   const double seconds_each = time_iterations(context, algorithm, /*count=*/3).wall;
   return std::clamp<int64_t>(static_cast<int64_t>(kSeconds / seconds_each), 5, kMaxDefaultIterations);
@@ -186,8 +192,8 @@ void start_feature_discriminators(Settings& settings) {
 IterationTiming measure_training(Settings settings, int iterations) {
   const int64_t resident = memory_of_process("VmRSS");
   const DataShape shape = capped_data_shape(settings);
-  TrainContext context(settings, random_dataset(shape));
-  const std::unique_ptr<Algorithm> algorithm = make_algorithm(context);
+  TrainContext context(settings, timing_data(settings, shape));
+  const std::unique_ptr<Program> algorithm = make_algorithm(context);
   const int warmup = context.device()->properties().is_gpu() ? 8 : 5;  // for plans, workspaces and graphs
   time_iterations(context, *algorithm, warmup);
   const int64_t count = iterations ? iterations : default_iteration_count(context, *algorithm);
@@ -205,20 +211,20 @@ IterationTiming measure_training(Settings settings, int iterations) {
     queueing += host * double(length) / double(count);
   }
   const double waiting = std::max(0., seconds_waiting() - waited) / (seconds * double(count));
-  const GanConfig& gan = context.gan();
+  const Workload& workload = context.workload();
   const auto device_bytes = static_cast<int64_t>(context.device()->memory_bytes());
   // A device that does not count its memory is charged with the growth of the process.
   const int64_t memory = device_bytes ? device_bytes : memory_of_process("VmHWM") - resident;
   settings.set("run.evaluate_every=0");
   const nlohmann::json planned = plan_memory(settings, shape, context.device()->properties());
   return {.device = context.device()->name(),
-          .workers = gan.workers,
-          .batch = gan.batch,
+          .workers = workload.workers,
+          .batch = workload.batch,
           .count = count,
           .seconds = seconds,
           .seconds_queueing = queueing,
           .memory = memory,
-          .memory_planned = planned["total"].get<int64_t>() - planned["evaluation"].get<int64_t>() -
+          .memory_planned = planned["total"].get<int64_t>() - planned.value("evaluation", int64_t{0}) -
                             planned.value("cudnn", int64_t{0}),
           .min = minimum_work(context),
           .repetitions = repetitions,

@@ -47,20 +47,23 @@ void run_checks(const std::string& name, const std::vector<ConformanceCheck>& ch
     fail(ErrorCode::kRun, "algorithm \"{}\" failed {} of {} conformance tests", name, failed, checks.size());
 }
 
-void check_algorithm(const std::string& name, std::vector<std::string> assignments) {
-  assignments.insert(assignments.begin(), "algorithm.name=" + name);
-  resolve_settings("", "agon check", assignments);  // Fail early on an unknown algorithm or key.
-  run_checks(name, conformance_checks(), [&](const ConformanceCheck& test) { return test.check(assignments); });
-}
-
-/// Runs the conformance tests that apply to a user's own training program (see run_program()), with three workers.
-void check_main_program(SettingsArguments arguments) {
+/// Runs the conformance tests that apply to a program with networks of its own, with three workers.
+void check_own_networks(SettingsArguments arguments) {
   arguments.assignments.insert(arguments.assignments.begin(), "world.workers=3");
   const std::pair<Settings, DataSource> run = settings_and_data(arguments, terminal());
   std::vector<ConformanceCheck> checks = conformance_checks();
   std::erase_if(checks, [](const ConformanceCheck& test) { return !test.run_program; });
-  run_checks(main_program()->name, checks,
+  run_checks(algorithm_of(run.first).name, checks,
              [&](const ConformanceCheck& test) { return test.check_program(run.first, run.second); });
+}
+
+void check_algorithm(const std::string& name, std::vector<std::string> assignments) {
+  assignments.insert(assignments.begin(), "algorithm.name=" + name);
+  const Settings settings = resolve_settings("", "agon check", assignments);  // Fails early on an unknown key.
+  if (!algorithm_of(settings).make.uses_gan())
+    return check_own_networks(
+        {.source = name, .assignments = assignments, .data = settings.text("data.path").empty() ? "strokes" : ""});
+  run_checks(name, conformance_checks(), [&](const ConformanceCheck& test) { return test.check(assignments); });
 }
 
 void add_check_of_program(CLI::App& program) {
@@ -69,7 +72,7 @@ void add_check_of_program(CLI::App& program) {
   add_settings_options(*command, *arguments);
   for (const char* flag : {"--iterations", "--minutes"}) command->remove_option(command->get_option(flag));
   command->footer("Trains for a few iterations with three workers, and prints ok or FAILED for each test.");
-  command->callback([arguments] { check_main_program(*arguments); });
+  command->callback([arguments] { check_own_networks(*arguments); });
 }
 
 /// Adds `agon check`. In a user's own training program, the command tests that program instead of a named algorithm.

@@ -46,7 +46,7 @@ const CommandGroup kGroups[] = {
     {"Inspect and compare runs",
      {{"status", Part::kReports}, {"report", Part::kReports}, {"compare", Part::kReports}, {"sweep", Part::kReports}}},
     {"Look things up", {{"presets"}, {"layers"}, {"info"}}},
-    {"", {{"reference", Part::kReports}}}};
+    {"", {{"reference", Part::kReports}, {"figure", Part::kReports}}}};
 
 auto& registered_commands() {
   static std::map<std::string, void (*)(CLI::App&)> commands;

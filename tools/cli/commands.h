@@ -14,8 +14,9 @@ class App;
 namespace agon::cli {
 
 /// Lists the commands that a user's own training program offers if its main() calls run_program().
-inline constexpr const char* kCommandsOfPrograms[] = {"train", "launch",       "plan",   "check",  "data",    "serve",
-                                                      "join",  "certificates", "status", "report", "compare", "layers"};
+inline constexpr const char* kCommandsOfPrograms[] = {
+    "train",   "launch", "plan",  "check",  "data", "serve",  "join",  "certificates", "status", "report",
+    "compare", "layers", "sweep", "sample", "eval", "export", "audit", "release",      "presets"};
 
 /// Registers a command at static initialization. `add` adds the subcommand `name` to the parser. The name must also be
 /// listed in kGroups (command_line.cpp), which determines its place in `agon --help`.

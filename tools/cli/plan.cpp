@@ -102,7 +102,9 @@ void print_plan(const json& plan, const Settings& settings) {
                format_duration(plan["seconds_simulated"].get<double>()));
   print_planned_memory(plan["memory"]);
   print_planned_traffic(plan["traffic"]);
-  if (plan.contains("estimated"))
+  if (plan.contains("steered"))
+    print_stdout("\nThis is an estimate: the program reads values such as losses, which may change what it sends.\n");
+  if (plan.contains("extrapolated"))
     print_stdout("\nTotals are extrapolated, because the run is too long to trace in full.\n");
 }
 

@@ -174,7 +174,6 @@ int run_process(int count, char** values) {
 }  // namespace agon::cli
 
 int agon::run_program(int count, char** values, AlgorithmKind kind) {
-  kind.is_program = true;
   set_main_program(std::move(kind));
   return cli::run_process(count, values);
 }

@@ -26,6 +26,7 @@ class FedPer : public Program {
     if (world.every(5)) world.average(trunk);
   }
 
+  std::vector<Model> generator_models() override { return {trunk, head}; }
   std::vector<Model> results() override { return {trunk, head}; }
 
  private:

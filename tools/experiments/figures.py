@@ -8,6 +8,7 @@ program, so that a rebuild does not affect an experiment in progress. Datasets a
 import collections
 import concurrent.futures
 import ctypes
+import functools
 import glob
 import json
 import math
@@ -16,10 +17,12 @@ import re
 import shutil
 import signal
 import subprocess
+import tempfile
 import time
 import tomllib
+from typing import Any
 
-from .common import PAGES, ROOT, build_commit, charts, fail, log, number, plain_ticks, require, table, write_generated
+from .common import PAGES, ROOT, build_commit, charts, fail, log, number, require, table, write_generated
 
 BUILD = ROOT / "build"
 EXPERIMENTS = ROOT / "algorithms/experiments"
@@ -43,6 +46,17 @@ def agon(program, *arguments, **options):
     return subprocess.run([os.path.join(program, "bin", "agon"), *arguments], text=True, **options)
 
 
+@functools.cache
+def answer_of(program: str | os.PathLike[str], request: str) -> dict[str, Any]:
+    """Returns what `agon figure` answers to a request."""
+    with tempfile.NamedTemporaryFile("w", encoding="utf-8") as file:
+        print(request, file=file, flush=True)
+        answer = agon(program, "figure", file.name, capture_output=True)
+    if answer.returncode:
+        fail(f"{answer.stderr.strip()} (reported by {program}, which may be older than this script; if so, delete that copy)")
+    return json.loads(answer.stdout)
+
+
 class Figure:
     """Holds a sweep, the paper's claims, and the recorded runs by point and seed: {"md-gan-mnist-mlp": {1: {"fd": [...], ...}}}."""
 
@@ -50,6 +64,7 @@ class Figure:
         with open(path, "rb") as file:
             self.sweep = tomllib.load(file)
         self.path = path
+        self.program = BUILD
         self.name = os.path.splitext(os.path.basename(path))[0]
         self.about = self.sweep.get("about", "")
         self.figure = self.sweep.get("figure")
@@ -63,6 +78,8 @@ class Figure:
 
     def plan(self, program):
         """Asks agon for the sweep's runs and their estimated durations. A `planned` figure needs only `agon plan`."""
+        self.program = program
+
         def ask(*arguments, read=json.loads):
             answer = agon(program, *arguments, capture_output=True)
             return read(answer.stdout) if answer.returncode == 0 else fail(
@@ -189,27 +206,23 @@ class Figure:
                 file.write("{\n" + ",\n".join(blocks) + "\n}\n")
             os.replace(self.file + ".partial", self.file)
 
-    def final(self, point, score):
-        """Returns, by seed, the mean score over the last fifth of the iterations, or of the range of another axis that all runs cover."""
-        import numpy as np
-        means = {}
-        for seed, run in self.runs.get(point, {}).items():
-            if score not in run:
-                continue
-            if self.axis() == "iteration":
-                means[seed] = float(np.mean([value for i, value in zip(run["iteration"], run[score]) if i >= 0.8 * run["iteration"][-1]]))
-            else:  # Interpolate between evaluations.
-                means[seed] = float(np.mean(np.interp(np.linspace(0.8, 1, 21) * self.reached(), run[self.axis()], run[score])))
-        return means
+    def analysis(self) -> dict[str, Any]:
+        """Returns agon's plot and statistics of the recorded runs; see tools/reports/commands/figure.cpp."""
+        runs = {point: {seed: {key: run[key] for key in CURVES if key in run} for seed, run in seeds.items()} for point, seeds in self.runs.items()}
+        request = {"runs": runs, "points": list(runs), "x": self.axis(), "scores": self.scores()}
+        if self.at:
+            request |= {"over": self.figure["over"],
+                        "lines": [{"name": name, "points": self.line(pattern)} for name, pattern in self.figure.get("lines", {"": ".*"}).items()]}
+        return answer_of(self.program, json.dumps(request))
 
-    def reached(self):
-        """Returns the largest x value that all runs have reached."""
-        return min(run[self.axis()][-1] for seeds in self.runs.values() for run in seeds.values())
+    def line(self, pattern: str) -> list[tuple[Any, str]]:
+        """Returns the value of the setting on the x axis, and the name, of each point that matches `pattern`."""
+        at = [(self.at[point], point) for point in self.runs if re.fullmatch("(.*-)?" + pattern, point)]
+        return sorted(at) if all(isinstance(x, (int, float)) for x, _ in at) else [(str(x), point) for x, point in at]
 
-    def cost(self, run, key):
-        """Returns a cost of the run, up to the point where its final score is taken."""
-        import numpy as np
-        return run[key][-1] if self.axis() == "iteration" else float(np.interp(self.reached(), run[self.axis()], run[key]))
+    def paired_test(self, first: str, second: str, score: str) -> dict[str, float]:
+        """Returns the paired t-test of the final scores of two points, over the seeds that both have."""
+        return self.analysis()["final"][first][score]["against"][second] if first in self.runs and second in self.runs else {"seeds": 0}
 
     def seeds(self):
         """Returns the number of seeds per point: "3", or "2 to 3" while runs are missing."""
@@ -314,27 +327,18 @@ def rounded(value):
     return float(f"{value:.5g}") if isinstance(value, float) else value
 
 
-def paired(figure, first, second, score):
-    """Returns the final scores of two points as two arrays, for the seeds that both have."""
-    import numpy as np
-    a, b = figure.final(first, score), figure.final(second, score)
-    return np.array([(a[seed], b[seed]) for seed in sorted(a.keys() & b.keys())]).reshape(-1, 2).T
-
-
 def verdict_of(figure, kind, first, second, score):
     """Tests a claim with a paired t-test over seeds, and returns the verdict with the effect size."""
-    from scipy import stats
-    a, b = paired(figure, first, second, score)
-    if len(a) < 3:  # Too few seeds for a test.
-        return ("not run", "not decided (one seed)", "not decided (two seeds)")[len(a)]
-    difference = (a - b).mean() * SCORES[score][1]
-    if len(set(a - b)) == 1:  # The t-test is undefined without variance.
+    test = figure.paired_test(first, second, score)
+    if test["seeds"] < 3:  # Too few seeds for a test.
+        return ("not run", "not decided (one seed)", "not decided (two seeds)")[test["seeds"]]
+    difference = test["difference"] * SCORES[score][1]
+    if "p" not in test:  # The t-test is undefined without variance.
         return f"not decided ({number(difference, 3, '+')})"
-    test = stats.ttest_rel(a, b)
     if kind == "better":
-        verdict = "not decided" if not test.pvalue < 0.05 else "agrees" if difference > 0 else "disagrees"
-        return f"{verdict} ({number(difference, 3, '+')}, p = {test.pvalue:.2g})"
-    low, high = (100 * bound / b.mean() for bound in test.confidence_interval(0.9))
+        verdict = "not decided" if not test["p"] < 0.05 else "agrees" if difference > 0 else "disagrees"
+        return f"{verdict} ({number(difference, 3, '+')}, p = {test['p']:.2g})"
+    low, high = (100 * (test["difference"] + sign * test["radius"]) / test["second"] for sign in (-1, 1))
     margin = limit(figure, score)
     verdict = "agrees" if -margin < low and high < margin else "disagrees" if low > margin or high < -margin else "not decided"
     return f"{verdict} ({low:+.1f} to {high:+.1f}%)"
@@ -346,11 +350,11 @@ def seeds_needed(figure, kind, first, second, score):
     Returns infinity for 1,000 or more, or if there is no variance to go by.
     """
     from scipy import stats
-    a, b = paired(figure, first, second, score)
-    if len(set(differences := a - b)) < 2:
+    test = figure.paired_test(first, second, score)
+    if "p" not in test:
         return math.inf
-    margin, alpha = (0, 0.025) if kind == "better" else (limit(figure, score) / 100 * b.mean(), 0.05)
-    effect = abs(abs(differences.mean()) - margin) / differences.std(ddof=1)
+    margin, alpha = (0, 0.025) if kind == "better" else (limit(figure, score) / 100 * test["second"], 0.05)
+    effect = abs(abs(test["difference"]) - margin) / test["deviation"]
     return next((n for n in range(3, 1000) if effect * math.sqrt(n) >= stats.t.ppf([1 - alpha, 0.9], n - 1).sum()), math.inf)
 
 
@@ -371,58 +375,13 @@ def plots(name, count):
     return charts(PAGES / "figures" / f"{name}.png", 1, count)
 
 
-def draw_curves(axis, figure, score):
-    """Plots the mean and standard deviation over seeds."""
-    import numpy as np
-    over = figure.axis()
-    for point, seeds in figure.runs.items():
-        runs = [run for run in seeds.values() if score in run]
-        if not runs:
-            continue
-        x, y = runs[0][over], np.array([np.interp(runs[0][over], run[over], run[score]) for run in runs])
-        line, = axis.plot(x, y.mean(0), label=point, linewidth=1.3)
-        if len(runs) > 1:
-            axis.fill_between(x, y.mean(0) - y.std(0, ddof=1), y.mean(0) + y.std(0, ddof=1), color=line.get_color(), alpha=0.2, linewidth=0)
-    axis.set_xlabel(over.replace("_", " "))
-    if score == "fd":
-        axis.set_yscale("log")
-        lowest = min(min(run[score]) for seeds in figure.runs.values() for run in seeds.values() if score in run)
-        axis.set_ylim(bottom=max(axis.get_ylim()[0], lowest / 2))  # One collapsed seed takes its band below zero.
-        plain_ticks(axis.yaxis, (1, 2, 5))
-
-
-def draw_ends(axis, figure, score):
-    """Plots the final scores against a setting."""
-    import numpy as np
-    for name, pattern in figure.figure.get("lines", {"": ".*"}).items():
-        at = []
-        for point in figure.runs:
-            values = list(figure.final(point, score).values())
-            if re.fullmatch("(.*-)?" + pattern, point) and values:
-                at.append((figure.at[point], np.mean(values), np.std(values, ddof=1) if len(values) > 1 else 0))
-        numbers = all(isinstance(x, (int, float)) for x, _, _ in at)
-        x, mean, stddev = zip(*(sorted(at) if numbers else reversed(at))) if at else ((), (), ())
-        if numbers:
-            axis.errorbar(x, mean, yerr=stddev, marker="o", capsize=3, linewidth=1.3, label=name or None)
-            axis.set_xlabel(figure.figure["over"])
-            if x and 0 < x[0] <= x[-1] / 100:
-                axis.set_xscale("log")
-                plain_ticks(axis.xaxis, (1, 2, 5))
-        else:
-            axis.errorbar(mean, x, xerr=stddev, fmt="o", capsize=3)
-            axis.locator_params(axis="x", nbins=6)
-
-
 def set_title(axis, score):
     axis.set_title(SCORES[score][0] + (" (higher is better)" if SCORES[score][1] > 0 else " (lower is better)"), fontsize=10)
 
 
 def draw(figure):
-    scores = figure.scores()
-    with plots(figure.name, len(scores)) as (axes,):
-        for axis, score in zip(axes, scores):
-            (draw_ends if figure.at else draw_curves)(axis, figure, score)
-            set_title(axis, score)
+    (PAGES / "figures").mkdir(parents=True, exist_ok=True)
+    (PAGES / "figures" / f"{figure.name}.svg").write_text(figure.analysis()["svg"], encoding="utf-8")
 
 
 def mebibytes(messages, direction):
@@ -516,7 +475,7 @@ def section(figure):
     """Returns a figure's section of the page: the plot, the finding, and then the details."""
     if figure.plans:
         return plans_section(figure)
-    text = [f"## {figure.name}", "", f"![{figure.name}](figures/{figure.name}.png)", "", figure.finding(), "", *figure.seen(),
+    text = [f"## {figure.name}", "", f"![{figure.name}](figures/{figure.name}.svg)", "", figure.finding(), "", *figure.seen(),
             figure.about + f". {figure.seeds()} of {len(figure.sweep['seeds'])} seeds, {figure.evaluation()}."]
     lacking = [point for point in figure.points if point not in figure.runs]
     if lacking:
@@ -578,14 +537,11 @@ def scores_table(figure):
     over = "one seed" if figure.seeds() == "1" else f"mean ± std over {figure.seeds()} seeds"
     columns = [SCORES[s][0] for s in scores] + [name for name, _, _ in costs] + list(next(iter(figure.costs.values()), {}))
     rows = []
-    for point, seeds in figure.runs.items():
-        cells = []
-        for score in scores:
-            values = list(figure.final(point, score).values())
-            mean = sum(values) / len(values) if values else math.nan
-            spread = math.sqrt(sum((v - mean) ** 2 for v in values) / (len(values) - 1)) if len(values) > 1 else None
-            cells.append(number(mean, 4) + (f" ± {number(spread, 2)}" if spread is not None else ""))
-        means = [sum(figure.cost(run, key) for run in seeds.values()) / len(seeds) / unit for _, key, unit in costs]
+    for point in figure.runs:
+        final = figure.analysis()["final"][point]
+        cells = [number(value["mean"] if value["seeds"] else math.nan, 4) + (f" ± {number(value['deviation'], 2)}" if value["seeds"] > 1 else "")
+                 for value in map(final.get, scores)]
+        means = [final[key]["mean"] / unit for _, key, unit in costs]
         cells += [number(mean, 3) for mean in [*means, *figure.costs.get(point, {}).values()]]
         rows.append([f"`{point}`", *cells])
     return table([f"Last fifth, {over}", *columns], rows)

@@ -17,6 +17,7 @@
 #include "kernels/error.h"
 #include "tools/app/format.h"
 #include "tools/app/scores.h"
+#include "tools/reports/curves.h"
 
 namespace agon::cli {
 namespace {
@@ -164,26 +165,12 @@ json scores_of_result(json scores) {
 }
 
 json with_mean_scores(json summary, const std::vector<json>& metrics) {
-  const auto end = summary.value("iterations", int64_t{0});
-  const json last = summary.value("scores", json::object());
-  std::map<std::string, std::vector<double>> values;
-  std::vector<double> positions;
-  for (const json& line : metrics) {
-    if (line.value("kind", "") != "evaluation") continue;
-    const bool is_in_last_fifth = 5 * line["iteration"].get<int64_t>() >= 4 * end;
-    // A resumed run may have changed how it evaluates.
-    const auto is_as_at_end = [&](const char* key) {
-      return line.value(key, json()) == last.value(key, line.value(key, json()));
-    };
-    if (!is_in_last_fifth || !is_as_at_end("extractor_hash") || !is_as_at_end("samples")) continue;
-    positions.push_back(line["iteration"].get<double>() / static_cast<double>(end));
-    const json scores = scores_of_result(line);
-    for (const ScoreKind& score : kScores)
-      if (scores.contains(score.key)) values[score.key].push_back(scores[score.key].get<double>());
-  }
-  for (const auto& [name, series] : values)
-    if (summary.value("scores", json::object()).contains(name)) summary["scores"][name] = mean_of(series);
-  if (!positions.empty()) summary["scores"]["averaged_at"] = std::round(10 * mean_of(positions)) / 10;
+  const Curves curves = curves_of(metrics, summary);
+  const auto end = summary.value("iterations", 0.0);
+  if (curves.empty() || 5 * curves.at("iteration").back() < 4 * end) return summary;
+  for (const ScoreKind& score : kScores)
+    if (const double mean = final_score(curves, score.key); !std::isnan(mean)) summary["scores"][score.key] = mean;
+  summary["scores"]["averaged_at"] = std::round(10 * final_score(curves, "iteration") / end) / 10;
   return summary;
 }
 

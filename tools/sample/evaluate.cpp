@@ -17,6 +17,7 @@
 #include "datasets/float_samples.h"
 #include "datasets/io/npz.h"
 #include "datasets/pixel_text.h"
+#include "engine/config/assignments.h"
 #include "engine/io/files.h"
 #include "engine/nn/graph/model_hub.h"
 #include "engine/text.h"
@@ -68,9 +69,7 @@ void check_pixels_match(const SamplingSpec& spec, const Dataset& real, const Eva
     return pixel_differences(of_run, "the run's training data", of_real, real.name());
   };
   const PixelInfo pixels = real.pixel_info().released();
-  const bool is_window_given = std::ranges::any_of(
-      arguments.reading, [](const std::string& assignment) { return assignment.starts_with("data.window="); });
-  if (spec.pixels.window && pixels.window && !is_window_given) {
+  if (spec.pixels.window && pixels.window && !assigns(arguments.reading, "data.window")) {
     PixelInfo with_other_window = spec.pixels;
     with_other_window.window = pixels.window;
     if (!differences(spec.pixels, with_other_window).empty())

@@ -317,9 +317,9 @@ Generator open_translator(const std::shared_ptr<Device>& device, const SampleArg
            "none; remove --conditions, or run the model with agon export",
            arguments.source);
   };
-  const std::string path = generator_file(arguments.source);
+  const std::string path = model_file(arguments.source);
   const SafetensorsFile file = SafetensorsFile::open(path);
-  if (!is_of_program(file)) {
+  if (!is_plain_model(file)) {
     Generator generator = open_generator(device, arguments.source, frontend);
     check(*generator.spec().network);
     if (generator.members() > 1)
@@ -653,7 +653,7 @@ bool is_federated(const std::string& provenance) {
   return parsed && parsed->sites > 1;
 }
 
-bool is_of_program(const SafetensorsFile& file) {
+bool is_plain_model(const SafetensorsFile& file) {
   return !file.metadata("input_shapes").empty() && file.metadata("class_names").empty();
 }
 

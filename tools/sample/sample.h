@@ -75,7 +75,7 @@ std::vector<int32_t> choose_labels(const std::vector<std::string>& choices, int6
 
 /// Returns true if `file` holds the model of a user's own training program, rather than a built-in generator. Only
 /// Generator::save() writes class_names.
-bool is_of_program(const SafetensorsFile& file);
+bool is_plain_model(const SafetensorsFile& file);
 
 /// Returns warnings for whoever shares a generator: the problems that were found in its training data, and what its
 /// file reveals beyond the samples, which an audit does not check.

@@ -410,7 +410,7 @@ std::optional<DataSource> open_server_data(const ServeArguments& arguments, cons
   if (!eval_data && !arguments.reading.empty())
     fail(ErrorCode::kUsage,
          "flags such as --size and --window apply to --data, which this server lacks; pass them to agon join");
-  if (eval_data) {
+  if (eval_data && !is_traced(settings)) {
     const DataShape shape = shape_of(*eval_data);
     make_gan_config(auto_config(with_class_count(settings, shape.classes), shape), shape);
   }

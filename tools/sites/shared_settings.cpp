@@ -9,7 +9,7 @@
 #include "algorithms/core/options.h"
 #include "algorithms/core/plugins.h"
 #include "algorithms/core/registry.h"
-#include "algorithms/gan/make_gan_config.h"
+#include "algorithms/core/rights.h"
 #include "algorithms/presets/resolve_settings.h"
 #include "algorithms/train/fingerprint.h"
 #include "engine/config/toml.h"
@@ -103,10 +103,14 @@ void check_allowed_at_sites(const Settings& settings) {
 void check_algorithm_is_here(const nlohmann::json& sections, const std::string& origin) {
   const nlohmann::json::json_pointer path("/algorithm/name");
   const bool is_named = sections.contains(path) && sections[path].is_string();
-  if (is_named) algorithm_kind(sections[path].get<std::string>().substr(0, 100));
-  if (!is_named && main_program())
+  const std::string name = is_named ? sections[path].get<std::string>().substr(0, 100) : "";
+  if (main_program() && !is_named)
     fail(ErrorCode::kUsage, "expected the algorithm \"{}\", but {} is for a built-in one; join with agon itself",
          main_program()->name, origin);
+  if (main_program() && name != main_program()->name)
+    fail(ErrorCode::kUsage, "expected the algorithm \"{}\", the only one that this program joins, got \"{}\"",
+         main_program()->name, name);
+  if (is_named) algorithm_kind(name);
 }
 
 }  // namespace
@@ -122,6 +126,8 @@ KeyScope key_scope(const std::string& key) {
   const bool has_own_keys = main_program() || !loaded_plugins().empty();
   return has_own_keys && is_plain_algorithm_key(key) ? KeyScope::kShared : KeyScope::kUnlisted;
 }
+
+bool is_traced(const Settings& settings) { return !algorithm_of(settings).make.uses_gan(); }
 
 void check_can_share(const Settings& settings) {
   check_allowed_at_sites(settings);

@@ -132,7 +132,7 @@ SiteCost estimate_site_cost(const RunSetup& run, const DatasetMetadata& own, boo
       if (bytes["sent_bytes"] > 0) cost.outgoing.insert(kind);
     }
   }
-  if (algorithm_of(run.settings).is_program) cost.outgoing = run.outgoing;
+  if (is_traced(run.settings)) cost.outgoing = run.outgoing;
   return cost;
 }
 

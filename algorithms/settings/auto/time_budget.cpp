@@ -60,7 +60,7 @@ double mean_seconds(Device& device, int warmups, int group, const std::function<
 /// Returns the seconds of one training step of the algorithm. Untimed iterations come first, in which the execution
 /// plans are built, and a GPU also autotunes its kernels and captures graphs.
 double step_seconds(TrainContext& context) {
-  const std::unique_ptr<Algorithm> algorithm = make_algorithm(context);
+  const std::unique_ptr<Program> algorithm = make_algorithm(context);
   const bool takes_turns = algorithm_of(context.settings()).takes_turns;
   const int group = takes_turns || algorithm_of(context.settings()).iterates_over_epochs ? 1 : 4;
   int warmups = 1;

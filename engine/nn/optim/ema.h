@@ -8,6 +8,9 @@ namespace agon {
 /// `source`. Both models must have the same network and number of replicas.
 void ema_update(BatchedModel& average, const BatchedModel& source, double decay);
 
+/// Returns the decay that Ema::update() uses after `iteration`, without a burn-in.
+double warmed_up_decay(double decay, int64_t iteration);
+
 /// Maintains an exponential moving average (EMA) of one model's weights in another model (Yazici et al. 2019).
 class Ema {
  public:

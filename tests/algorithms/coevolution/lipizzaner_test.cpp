@@ -349,7 +349,7 @@ TEST(Learning, MixturesComeCloserToTheData) {
   const LipizzanerOptions options(s, 9);
   Mixtures mixtures(context, options, generators);
   Evaluator evaluator(context.device(), s, data);
-  mixtures.set_evaluator(evaluator);
+  mixtures.set_distance(evaluator);
   for (uint64_t epoch = 0; epoch < 60; ++epoch)
     mixtures.evolve(
         epoch, [&](int64_t r) { return HostRandom(3, RandomStream::kAlgorithm, static_cast<uint32_t>(r), epoch); });

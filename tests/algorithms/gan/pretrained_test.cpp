@@ -1,5 +1,7 @@
 // generator.init_from and discriminator.init_from: PyTorch's state_dicts, agon's own files, and other classes.
 #include "algorithms/gan/pretrained.h"
+#include "algorithms/core/registry.h"
+#include "algorithms/train/initial_weights.h"
 
 #include <cmath>
 
@@ -54,6 +56,7 @@ std::vector<float> train_run(const std::string& folder, const Settings& settings
 
 std::map<std::string, LoadedWeights> load(const Settings& settings, const DataSource& data) {
   TrainContext context(settings, shape_of(data));
+  const std::unique_ptr<Program> program = make_algorithm(context);
   return PretrainedWeights(context).load();
 }
 

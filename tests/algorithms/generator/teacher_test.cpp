@@ -74,14 +74,14 @@ TEST_P(TeacherRun, MatchesItsPlanInAnyProcessesAndAfterAResume) {
   const ScratchFolder folder;
   Trainer whole(settings, data);
   whole.set_checkpoint_folder(folder.path());
-  const std::string initial = weights_hash(whole.algorithm().teacher_weights());
+  const std::string initial = weights_hash(whole.generator().teacher()->weights());
   const Summary expected = whole.fit();
-  const std::string teacher = weights_hash(whole.algorithm().teacher_weights());
+  const std::string teacher = weights_hash(whole.generator().teacher()->weights());
   EXPECT_NE(teacher, initial);
   const auto expect_the_same = [&](Trainer& trainer) {
     const Summary summary = trainer.fit();
     if (!trainer.context().world().is_server()) return;
-    EXPECT_EQ(weights_hash(trainer.algorithm().teacher_weights()), teacher);
+    EXPECT_EQ(weights_hash(trainer.generator().teacher()->weights()), teacher);
     EXPECT_EQ(summary.weights_hash, expected.weights_hash);
     EXPECT_EQ(summary.comm_stats.entries(), expected.comm_stats.entries());
   };

@@ -502,7 +502,7 @@ TEST(BurnIn, EndsAtThePublishedFractions) {
         plus({R"(discriminator.layers=["augment_pipe 0.8", "flatten", "linear heads"])", "discriminator.penalty=r1r2"},
              overrides));
     TrainContext context(settings, data_of(settings));
-    const std::unique_ptr<Algorithm> algorithm = make_algorithm(context);
+    const std::unique_ptr<Program> algorithm = make_algorithm(context);
     context.world().next_iteration();
     for (int i = 0; i < 3; ++i) context.world().next_iteration(), algorithm->run_iteration();
     return everything(context);
@@ -746,7 +746,7 @@ TEST(Checkpoint, ResumesWithAnotherOptimizer) {
     return trainer;
   };
   const auto generator = [](const std::unique_ptr<Trainer>& trainer) -> const BatchedModel& {
-    return trainer->algorithm().eval_generators().batched();
+    return dynamic_cast<Algorithm&>(trainer->algorithm()).eval_generators().batched();
   };
   const auto same = resumed({}), slower = resumed({"generator.learning_rate=1e-5"}),
              other = resumed({"generator.optimizer=rmsprop", "run.iterations=30"});

@@ -7,7 +7,9 @@
 
 #include "algorithms/core/context.h"
 #include "algorithms/core/options.h"
+#include "algorithms/gan/make_gan_config.h"
 #include "algorithms/train/plan.h"
+#include "algorithms/train/program_networks.h"
 #include "datasets/commands.h"
 #include "engine/comm/transport.h"
 #include "tools/app/format.h"
@@ -53,7 +55,7 @@ void Progress::show(const std::string& line, double fraction, bool force) {
 
 void Progress::on_train_begin(const Trainer& trainer) {
   const Settings& settings = trainer.settings();
-  const GanConfig& gan = trainer.context().gan();
+  const Workload& workload = trainer.context().workload();
   clear();
   const DataSource& data = trainer.data();
   sites_ = data.sites;
@@ -62,16 +64,17 @@ void Progress::on_train_begin(const Trainer& trainer) {
     const size_t count = data.sites->metadata().size();
     return count == 1 ? "1 site" : fmt::format("{} sites", count);
   };
-  frontend_.print("{} on {}: {} {}, batch size {}, {}\n", config_of(settings).algorithm.name, data_name(), gan.workers,
-                  gan.workers == 1 ? "worker" : "workers", gan.batch, trainer.context().device()->description());
+  frontend_.print("{} on {}: {} {}, batch size {}, {}\n", config_of(settings).algorithm.name, data_name(),
+                  workload.workers, workload.workers == 1 ? "worker" : "workers", workload.batch,
+                  trainer.context().device()->description());
   if (const World& world = trainer.context().world(); world.is_distributed())
     frontend_.print("processes: {}, transport: {}\n", connected_ranks(world.processes()).size(),
                     world.transport().name());
   std::vector<std::string> sizes;
-  for (const auto& network : trainer.context().networks())
+  for (const auto& network : trainer.context().networks().trained())
     sizes.push_back(fmt::format("{} {}", network->name(), format_count(network->parameters())));
   frontend_.print("parameters: {}; {} training samples of {}\n", fmt::join(sizes, ", "),
-                  format_count(shape_of(data).count), gan.generator.sample.text());
+                  format_count(shape_of(data).count), trainer.context().schema().sample.text());
   if (!data.sites) frontend_.print("data: {}\n", overview(data));
   const DataShape shape = shape_of(data);
   const bool is_site = !trainer.context().world().is_server();  // A site cannot change the settings.

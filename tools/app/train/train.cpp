@@ -14,7 +14,6 @@
 #include "algorithms/settings/complete_settings.h"
 #include "algorithms/settings/presets.h"
 #include "algorithms/settings/upgrade_config.h"
-#include "algorithms/train/choose_settings.h"
 #include "algorithms/train/coverage.h"
 #include "algorithms/train/membership_manager.h"
 #include "algorithms/train/plan.h"
@@ -22,6 +21,7 @@
 #include "datasets/convert/convert.h"
 #include "engine/checkpoint/checkpoint_files.h"
 #include "engine/comm/communicator.h"
+#include "engine/config/assignments.h"
 #include "engine/config/toml.h"
 #include "engine/diverged.h"
 #include "engine/io/files.h"
@@ -43,9 +43,9 @@ void check_config_complete(const Settings& settings, const std::string& text, co
   for (const auto& [section, keys] : resolved.items())
     for (const auto& [name, value] : keys.items()) {
       const std::string key = section + "." + name;
-      const bool is_overridden = std::ranges::any_of(
-          overrides, [&](const std::string& assignment) { return assignment.substr(0, assignment.find('=')) == key; });
-      if (is_overridden || is_added_key(key)) continue;
+      // Programs could not be scored at first, so their stored runs lack these keys.
+      const bool is_new_to_programs = !settings.has("gan.loss") && (section == "eval" || key == "run.evaluate_every");
+      if (assigns(overrides, key) || is_added_key(key) || is_new_to_programs) continue;
       if (!recorded.value(section, nlohmann::json::object()).contains(name)) missing.push_back(key);
     }
   if (!missing.empty())
@@ -60,8 +60,8 @@ std::vector<std::string> overrides_of(const SettingsArguments& arguments) {
     if (value) overrides.push_back(fmt::format("{}={}", key, *value));
   };
   const auto names_sites = [](const std::string& assignment) {
-    return assignment.starts_with("data.sites") || assignment.starts_with("data.site_column") ||
-           (assignment.starts_with("data.images") && assignment.find("{site") != std::string::npos);
+    const std::string key = assigned_key(assignment);
+    return key == "data.sites" || key == "data.site_column" || (key == "data.images" && assignment.contains("{site"));
   };
   overrides.insert(overrides.end(), arguments.reading.begin(), arguments.reading.end());
   if (arguments.workers && std::ranges::any_of(overrides, names_sites))
@@ -80,7 +80,7 @@ std::vector<std::string> overrides_of(const SettingsArguments& arguments) {
 /// Returns the settings that the arguments name or, without any, the defaults.
 SettingsSource source_of(const SettingsArguments& arguments) {
   if (!arguments.source.empty()) return settings_source(arguments.source);
-  return main_program() ? SettingsSource{"", "the defaults", main_program()->name} : settings_source("auto");
+  return main_program() ? defaults_of(*main_program()) : settings_source("auto");
 }
 
 /// Holds the settings that the arguments name, and their source.
@@ -197,7 +197,7 @@ void print_kept_settings(const Settings& settings, const NamedSettings& named, c
 /// Prints those of the `assignments` that change the recorded settings of a resumed `run`.
 void print_changed_settings(const PreparedRun& run, std::vector<std::string> assignments, const Frontend& frontend) {
   std::erase_if(assignments, [&](const std::string& assignment) {
-    const std::string key = trimmed(assignment.substr(0, assignment.find('=')));
+    const std::string key = assigned_key(assignment);
     return run.previous->has(key) && run.settings.has(key) && run.previous->raw(key) == run.settings.raw(key);
   });
   if (!assignments.empty()) frontend.print("agon: resuming with changed settings: {}\n", format_list(assignments));
@@ -237,9 +237,8 @@ void check_outside_dataset(const std::string& folder, const Settings& settings) 
 
 /// Returns whether the arguments set data.path or data.sites.
 bool names_training_data(const TrainArguments& arguments) {
-  return std::ranges::any_of(overrides_of(arguments), [](const std::string& assignment) {
-    return assignment.starts_with("data.path") || assignment.starts_with("data.sites");
-  });
+  const std::vector<std::string> overrides = overrides_of(arguments);
+  return assigns(overrides, "data.path") || assigns(overrides, "data.sites");
 }
 
 /// Returns the run folder for `arguments` that have no --out.
@@ -316,6 +315,15 @@ DataSource open_sized_data(PreparedRun& run, const Frontend& frontend) {
   return data;
 }
 
+/// Returns the final settings of `run`, from what the user has asked for and the description of the data. They are
+/// only read from here on. Throws Error(kUsage) if a new run would leave some of the data unused. Collective.
+Settings final_settings(const PreparedRun& run, const DataShape& data, Communicator& processes) {
+  Settings settings = complete_settings(run.settings, data, processes);
+  if (!run.resumes) check_uses_all_data(run.settings, settings, data);
+  if (run.has_open_backbone_start) keep_backbone_start(settings, *run.previous);
+  return settings;
+}
+
 /// Warns about the automatic settings, once in a process, and about an mpirun that cannot survive a failed rank.
 void print_start_warnings(const PreparedRun& run, const DataShape& shape, Frontend& frontend) {
   for (const std::string& warning : auto_config_warnings(run.settings, shape))
@@ -346,12 +354,11 @@ PlanResult plan_run(const SettingsArguments& arguments, const Frontend& frontend
   if (arguments.source.empty() && overrides_of(arguments).empty() && lacks_default_data())
     fail(ErrorCode::kUsage, "agon plan expects {}", ways_to_start());
   const SettingsSource source = source_of(arguments);
-  Settings settings = settings_of_source(source, overrides_of(arguments));
-  const SourceFiles files = data_files(settings);
-  choose_size(settings, files, frontend, *local_communicator());
-  const DataShape shape = data_shape(settings, files, frontend);
-  const Settings open = std::exchange(settings, complete_settings(settings, shape, *local_communicator()));
-  check_uses_all_data(open, settings, shape);
+  PreparedRun run{.folder = "", .settings = settings_of_source(source, overrides_of(arguments))};
+  const SourceFiles files = data_files(run.settings);
+  choose_size(run.settings, files, frontend, *local_communicator());
+  const DataShape shape = data_shape(run.settings, files, frontend);
+  const Settings settings = final_settings(run, shape, *local_communicator());
   nlohmann::json result = plan(settings, shape);
   const DeviceProperties device = open_device(config_of(settings).run.device, 1)->properties();
   const nlohmann::json memory = plan_memory(settings, shape, device);
@@ -377,9 +384,8 @@ TrainResult train(const TrainArguments& arguments, Frontend& frontend) {
 
   // Choose everything that the settings leave open.
   const DataShape shape = shape_of(data);
-  const Settings open = std::exchange(run.settings, choose_settings(run.settings, shape, *frontend.processes));
-  if (!run.resumes) check_uses_all_data(open, run.settings, shape);
-  if (run.has_open_backbone_start) keep_backbone_start(run.settings, *run.previous);
+  const Settings open = std::exchange(run.settings, final_settings(run, shape, *frontend.processes));
+  if (needs_auto_config(open)) warn_about_memory(run.settings, shape, *frontend.processes);
 
   // Train. From here on, the settings are only read.
   return train_and_report(run, data, frontend);
@@ -463,7 +469,7 @@ Summary train_into(const PreparedRun& run, const DataSource& data, Frontend& fro
   const StoppedRunGuard guard{frontend};
   const DataShape shape = shape_of(data);
   if (!is_complete(run.settings, shape))
-    fail(ErrorCode::kUsage, "expected complete settings for the run in {}; call choose_settings() first", run.folder);
+    fail(ErrorCode::kUsage, "expected complete settings for the run in {}; call complete_settings() first", run.folder);
   Trainer trainer(run.settings, data, frontend.processes);
   trainer.open_input_files(run.resumes);                 // Fail before the run folder is created.
   const bool is_root = frontend.processes->rank() == 0;  // Only rank 0 writes the run folder.

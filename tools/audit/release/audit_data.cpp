@@ -222,9 +222,9 @@ Dataset load_unseen(const std::string& path, ReadOptions options, const Dataset&
 /// Throws Error(kUsage) that asks for --data, and says why `source` does not tell which images were trained on. `run`
 /// is its run folder, or "".
 [[noreturn]] void fail_without_audit_data(const std::string& source, const std::string& run, bool was_served,
-                                          bool is_program_run) {
-  if (is_program_run)
-    fail(ErrorCode::kUsage, "{} is the run of a program; pass the images that it trained on with --data", run);
+                                          bool is_foreign) {
+  if (is_foreign)
+    fail(ErrorCode::kUsage, "{} is the run of another program; pass the images that it trained on with --data", run);
   if (was_served)
     fail(ErrorCode::kUsage,
          "the training images stay at the sites; pass the images that this site trained on with --data");
@@ -262,9 +262,9 @@ AuditSource open_audit_data(const std::string& source, const std::optional<Prove
                             const Frontend& frontend) {
   const std::string run = run_folder_of(source);
   const bool was_served = !run.empty() && !RunFolder::sites_of(run).empty();
-  const bool is_of_program = !run.empty() && is_run_of_program(run);
-  const bool run_knows_data = !run.empty() && !was_served && !is_of_program;
-  if (path.empty() && !run_knows_data) fail_without_audit_data(source, run, was_served, is_of_program);
+  const bool is_foreign = !run.empty() && is_foreign_run(run);
+  const bool run_knows_data = !run.empty() && !was_served && !is_foreign;
+  if (path.empty() && !run_knows_data) fail_without_audit_data(source, run, was_served, is_foreign);
   ReadOptions options = data_options(read_like_run(source, path, reading));
   if (run_knows_data) options.condition_channels = config_of(settings_of_run(run, reading)).gan.condition_channels;
   AuditSource real = run_knows_data

@@ -10,6 +10,7 @@
 #include "algorithms/train/run_folder.h"
 #include "engine/checkpoint/checkpoint_files.h"
 #include "engine/checkpoint/checkpoint_format.h"
+#include "engine/config/toml.h"
 #include "engine/io/folder.h"
 #include "engine/io/safetensors.h"
 #include "engine/text.h"
@@ -151,7 +152,8 @@ void load_discriminators(AuditRun& run, const std::string& checkpoint, const std
 AuditRun open_audit_run(const std::string& source, const AuditData& data, int64_t max_discriminators) {
   const std::string folder = run_folder_of(source);
   if (folder.empty()) return {.note = "No discriminator was attacked: that needs the run folder."};
-  if (is_run_of_program(folder)) return {.note = "No discriminator was attacked: the run is that of a program."};
+  if (const std::string config = Folder(folder) / "config.toml"; !parse_toml(read_text(config), config).contains("gan"))
+    return {.note = "No discriminator was attacked: the run is that of a program."};
   AuditRun run;
   const auto give_up = [&](const std::exception& error) {
     run.discriminators.clear();

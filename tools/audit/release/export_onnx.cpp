@@ -82,13 +82,13 @@ SampleUnits export_onnx(const std::string& source, const std::string& out, const
     fail(ErrorCode::kUsage, "--out is {}, expected a name that ends in .onnx", out);
   check_not_overwriting(out, source);
   const OutputCheck check = check_may_replace(out, frontend);
-  const std::string file = generator_file(source);
+  const std::string file = model_file(source);
   const SafetensorsFile stored = SafetensorsFile::open(file);
   if (stored.kind() == FileKind::kTeacher) {
     export_teacher(file, out, flags, frontend);
     return {};
   }
-  if (!is_of_program(stored)) return export_built_in_generator(source, out, flags, frontend);
+  if (!is_plain_model(stored)) return export_built_in_generator(source, out, flags, frontend);
   const std::string ema_file = std::filesystem::path(file).replace_extension().string() + "-ema.safetensors";
   if (file != source && std::filesystem::exists(ema_file))
     frontend.print("agon: exporting {}; for its EMA, pass {}\n", file, ema_file);

@@ -13,8 +13,10 @@ set(AGON_PUBLIC_HEADERS
     engine/comm/communicator.h
     engine/config/settings.h
     engine/distributed/accounting.h
+    engine/distributed/batch.h
     engine/distributed/compression.h
     engine/distributed/iteration_rng.h
+    engine/distributed/local_replicas.h
     engine/distributed/membership.h
     engine/distributed/mixing.h
     engine/distributed/state_registry.h
@@ -52,11 +54,14 @@ set(AGON_PUBLIC_HEADERS
     algorithms/core/options.h
     algorithms/core/program.h
     algorithms/core/run_schedule.h
+    algorithms/core/workload.h
     algorithms/gan/aggregation.h
     algorithms/gan/gan.h
     algorithms/generator/generator.h
     algorithms/generator/generator_spec.h
+    algorithms/metrics/mixture_sampling.h
     algorithms/metrics/scores.h
+    algorithms/metrics/train_distance.h
     algorithms/multi_discriminator/swaps.h
     algorithms/objectives/objective.h
     algorithms/objectives/term.h

@@ -18,12 +18,14 @@
 #include <span>
 
 #include "algorithms/core/plugins.h"
+#include "algorithms/metrics/evaluation.h"
 #include "algorithms/settings/presets.h"
 #include "algorithms/settings/upgrade_config.h"
 #include "algorithms/train/code_history.h"
 #include "algorithms/train/coverage.h"
 #include "algorithms/train/plan.h"
 #include "engine/comm/communicator.h"
+#include "engine/config/assignments.h"
 #include "engine/io/files.h"
 #include "engine/io/folder.h"
 #include "engine/text.h"
@@ -32,6 +34,7 @@
 #include "kernels/runtime/home_folder.h"
 #include "tools/app/costs.h"
 #include "tools/app/format.h"
+#include "tools/app/outputs.h"
 #include "tools/app/sources.h"
 #include "tools/app/train/train.h"
 #include "tools/cli/commands.h"
@@ -47,7 +50,7 @@ namespace fs = std::filesystem;
 constexpr const char* kResumeHint = "run the same command again to resume";
 
 struct SweepArguments {
-  std::string source, data, out;
+  std::string source, data, out, rescore;
   std::vector<std::string> assignments, only;
   bool json = false, quiet = false, plan = false, retry = false;
 };
@@ -178,7 +181,8 @@ void check_same_code(std::span<const SweptRun> runs) {
     if (swept.selected && swept.has_other_code) folders.push_back(shell_quote(swept.folder));
   if (folders.empty()) return;
   fail(ErrorCode::kUsage,
-       "{} trained with another build of the plugin, or with one whose hash was not recorded; choose another --out, or "
+       "{} trained with another build of the plugin or program, or with one whose hash was not recorded; choose "
+       "another --out, or "
        "discard the old results with: rm -r {}",
        folders.size() == 1 ? "1 run was" : fmt::format("{} runs were", folders.size()), fmt::join(folders, " "));
 }
@@ -245,24 +249,88 @@ bool train_all(const Sweep& sweep, std::vector<SweptRun>& runs, SharedData& data
   return true;
 }
 
+/// Scores the final generators of finished runs with another feature extractor, as their runs would have.
+class Rescorer {
+ public:
+  Rescorer(std::string extractor, SharedData& data) : extractor_(std::move(extractor)), data_(data) {}
+
+  /// Returns the scores as summary.json holds them. Throws Error(kData) if the run has no generator.
+  json scores_of(const SweptRun& swept) {
+    Settings settings = swept.settings;
+    settings.set_text("eval.extractor", extractor_);
+    const RunConfig::Run& run = config_of(settings).run;
+    const DataSource& data = data_.of(settings);
+    std::string key = fmt::format("{}\n{}", data_cache_key(settings), data.train.checksum());
+    for (const Settings::Option& option : evaluation_options()) key += json_text(settings.raw(option.key));
+    if (!device_) device_ = open_device(run.device, static_cast<int>(run.threads));
+    if (key != key_) evaluator_.emplace(device_, settings, data);
+    key_ = key;
+    Generator generator =
+        Generator::open(device_, Folder(swept.folder) / "generator.safetensors", /*with_teacher=*/false);
+    generator.set_conditions(detail::conditions_of(data.test ? *data.test : data.train, generator.spec()));
+    json scores = evaluator_->evaluate(generator, run.seed, swept.summary->value("iterations", uint64_t{0})).to_json();
+    for (const json& name : scores.value("unreliable", json::array())) scores.erase(name.get<std::string>());
+    return scores;
+  }
+
+ private:
+  std::string extractor_;
+  SharedData& data_;
+  std::shared_ptr<Device> device_;
+  std::string key_;  // of the data and the options of evaluator_
+  std::optional<Evaluator> evaluator_;
+};
+
+/// Returns the path of the sweep's results, without a suffix. Those of --rescore stand beside the others.
+std::string results_path(const SweepArguments& arguments) {
+  if (arguments.rescore.empty()) return arguments.out + "/sweep";
+  return fmt::format("{}/sweep-{}", arguments.out, (fs::path(arguments.rescore) / "").parent_path().stem().string());
+}
+
+/// Returns the summary and the curves of a finished run, with its final scores: those of `rescorer` if that is not
+/// null, and else the means over its last evaluations.
+std::pair<json, Curves> result_of(const SweptRun& swept, Rescorer* rescorer) {
+  json summary = *swept.summary;
+  if (rescorer) {
+    json line = summary["scores"] = rescorer->scores_of(swept);
+    line.update({{"kind", "evaluation"}, {"iteration", summary.value("iterations", int64_t{0})}});
+    for (const char* cost : kCosts) line[cost] = cost_of(summary, cost).value_or(NAN);
+    return {summary, curves_of({line}, summary)};
+  }
+  if (!Folder(swept.folder).has("metrics.jsonl")) return {summary, {}};
+  const std::vector<json> metrics = read_record(swept.folder).metrics;
+  return {with_mean_scores(summary, metrics), curves_of(metrics, summary)};
+}
+
 /// Writes and prints the results, including those of earlier invocations. Throws Error(kRun) if selected runs failed.
-void report_results(Sweep sweep, const std::vector<SweptRun>& runs, const SweepArguments& arguments) {
+void report_results(Sweep sweep, const std::vector<SweptRun>& runs, SharedData& data, const SweepArguments& arguments) {
+  Rescorer rescorer(arguments.rescore, data);
   std::vector<SweepRun> ended;
+  std::vector<Curves> curves;
   std::vector<json> summaries;
   std::vector<std::string> failures;
   for (const SweptRun& swept : runs) {
     if (!swept.summary && !swept.failure) continue;
     ended.push_back(swept.run);
-    const bool recorded = swept.summary && Folder(swept.folder).has("metrics.jsonl");
-    summaries.push_back(recorded ? with_mean_scores(*swept.summary, read_record(swept.folder).metrics)
-                                 : swept.summary.value_or(json()));
+    json& summary = summaries.emplace_back();
+    Curves& of_run = curves.emplace_back();
+    if (swept.summary)
+      with_run_context(sweep, swept.run, [&] {
+        std::tie(summary, of_run) = result_of(swept, arguments.rescore.empty() ? nullptr : &rescorer);
+      });
     if (swept.failure && swept.selected) failures.push_back(*swept.failure);
   }
   const auto selected = std::ranges::count(runs, true, &SweptRun::selected);
   sweep.runs = std::move(ended);
   const std::vector<SweepPoint> points = sweep_points(sweep, summaries);
-  write_results(arguments.out + "/sweep", sweep, points);
-  if (!arguments.quiet) print_stderr("wrote {}/sweep.html, .csv and .tex\n", arguments.out);
+  const std::string path = results_path(arguments);
+  write_results(path, sweep, points);
+  const std::string figure = sweep_figure(sweep, points, curves);
+  if (!figure.empty())
+    write_atomically(path + ".svg", figure);
+  else if (fs::remove(path + ".svg"); !sweep.score.empty())
+    print_stderr("agon: there is no figure, because no run has the score {}\n", sweep.score);
+  if (!arguments.quiet) print_stderr("wrote {}.html, .csv{}\n", path, figure.empty() ? " and .tex" : ", .tex and .svg");
   if (arguments.json) {
     print_stdout("{}\n", json_text({{"points", sweep_json(points)}, {"failures", failure_points(sweep, points)}}));
   } else {
@@ -342,7 +410,7 @@ SweptRun prepare_swept_run(const SweepRun& run, const SweepArguments& arguments,
 void check_keys_apply(const std::vector<SweptRun>& runs) {
   for (const SweptRun& swept : runs)
     for (const std::string& assignment : swept.run.assignments) {
-      const std::string key = trimmed(assignment.substr(0, assignment.find('=')));
+      const std::string key = assigned_key(assignment);
       if (std::ranges::none_of(runs, [&](const SweptRun& other) { return other.settings.has(key); }))
         fail(ErrorCode::kUsage, "{} belongs to none of the sweep's algorithms, and would have no effect; remove it",
              key);
@@ -358,8 +426,12 @@ void sweep(SweepArguments arguments) {
   const Sweep sweep = open_sweep(arguments.source, sets);
   check_run_names(sweep, arguments.only);
   if (arguments.out.empty()) arguments.out = "runs/" + sweep.name;
-  for (const char* file : {"sweep.csv", "sweep.tex", "sweep.html"}) Folder(arguments.out).has(file);  // Refuses links.
-  const std::vector<OutputCheck> checks = check_results_path(arguments.out + "/sweep", terminal());
+  const std::string results = results_path(arguments);
+  for (const char* suffix : {".csv", ".tex", ".html", ".svg"})  // has() refuses links.
+    Folder(arguments.out).has(fs::path(results).filename().string() + suffix);
+  std::vector<OutputCheck> checks = check_results_path(results, terminal());
+  checks.push_back(check_may_replace(results + ".svg", terminal()));
+  download_if_unpinned(arguments.rescore);
 
   // Validate all runs before training the first one.
   std::vector<SweptRun> runs;
@@ -380,7 +452,7 @@ void sweep(SweepArguments arguments) {
     print_stderr("interrupted, checkpoint saved; {}\n", kResumeHint);
     throw CLI::RuntimeError(stopped_exit_code());
   }
-  report_results(sweep, runs, arguments);
+  report_results(sweep, runs, data, arguments);
 }
 
 void add_sweep(CLI::App& program) {
@@ -398,6 +470,10 @@ void add_sweep(CLI::App& program) {
   command->add_option("--only", arguments->only, "Train only these runs; --plan lists their names")
       ->delimiter(',')
       ->type_name("RUN,...");
+  command
+      ->add_option("--rescore", arguments->rescore,
+                   "Score the final generators again with this feature extractor, into sweep-NAME.*")
+      ->type_name("EXTRACTOR");
   command->add_flag("--plan", arguments->plan, "List the runs and estimate their training time, without training");
   command->add_flag("--retry", arguments->retry, "Resume failed runs from their latest checkpoints");
   command->add_flag("--json", arguments->json, "Print the results or the plan as JSON on the last line of stdout");
@@ -406,12 +482,13 @@ void add_sweep(CLI::App& program) {
   command->footer(
       "Built-in sweeps:\n" + names +
       "A sweep file:\n"
-      "  base  = \"md-gan-mnist-mlp\"            or a list of presets\n"
+      "  base  = \"md-gan-mnist-mlp\"            or a list of presets and programs\n"
       "  seeds = [1, 2, 3]\n"
       "  set   = {run.iterations = 2000, data.partition = \"skew\"}    overrides for all runs\n"
       "  set_for = {quickstart = {...}}        overrides for the runs of one base\n"
       "  grid  = {data.skew = [0, 50, 100], algorithm.kappa = [1, \"log\"]}\n"
       "  plot  = {x = \"data.skew\", score = \"ms\", fails_below = 0.9}\n"
+      "          x may also be bytes, flops, seconds_training, seconds_simulated or iteration\n"
       "Run the same command again to resume an interrupted sweep. A failed run is skipped until you pass --retry\n"
       "or delete its folder. Finished runs keep their generators, but not their checkpoints.\n"
       "A run's scores are averaged over the evaluations in the last 20% of its iterations.\n"

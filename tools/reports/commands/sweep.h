@@ -11,6 +11,7 @@
 
 #include "engine/io/output_check.h"
 #include "tools/app/frontend.h"
+#include "tools/reports/curves.h"
 
 namespace agon::cli {
 
@@ -25,13 +26,14 @@ struct SweepRun {
 
 /// Describes an expanded sweep. docs/how-to/sweeps.md specifies the file format.
 struct Sweep {
-  std::string name;            ///< Title of the result page and default folder name.
-  std::string origin;          ///< File or built-in name, for error messages.
-  std::string about;           ///< One-line description.
-  std::vector<SweepRun> runs;  ///< Ordered by grid point, then by seed.
-  std::string x;               ///< plot.x: grid key on the x axis; empty without [plot].
-  std::string score;           ///< plot.score: score on the y axis; empty without [plot].
-  double fails_below = 0;      ///< plot.fails_below: a line fails below this fraction of its first point's score.
+  std::string name;                ///< Title of the result page and default folder name.
+  std::string origin;              ///< File or built-in name, for error messages.
+  std::string about;               ///< One-line description.
+  std::vector<SweepRun> runs;      ///< Ordered by grid point, then by seed.
+  std::string x;                   ///< plot.x: grid key on the x axis; empty if it is none.
+  std::string progress = "bytes";  ///< plot.x, if that is one of kProgress.
+  std::string score;               ///< plot.score: score on the y axis; empty without [plot].
+  double fails_below = 0;          ///< plot.fails_below: a line fails below this fraction of its first point's score.
 };
 
 /// Parses and expands a sweep file. `sets` are key=value overrides for all runs, applied last.
@@ -85,9 +87,13 @@ std::vector<std::string> significance_notes(const Sweep& sweep, const std::vecto
 /// "md-gan: ms falls below 90% of its first value at data.skew = 80".
 std::vector<std::string> failure_points(const Sweep& sweep, const std::vector<SweepPoint>& points);
 
-/// Writes PATH.csv (mean, standard deviation and p-value of every value), PATH.tex (scores only) and PATH.html
+/// Writes PATH.csv (mean, standard deviation and p-value of every value), PATH.tex (scores and bytes) and PATH.html
 /// (charts).
 void write_results(const std::string& path, const Sweep& sweep, const std::vector<SweepPoint>& points);
+
+/// Returns the figure of [plot] as an SVG file, by default the first score against bytes, or "" if no run has the
+/// score. curves[i] belongs to sweep.runs[i].
+std::string sweep_figure(const Sweep& sweep, const std::vector<SweepPoint>& points, const std::vector<Curves>& curves);
 
 /// Throws Error(kUsage) if write_results() would replace a file that agon did not write. Keep the result until then.
 [[nodiscard]] std::vector<OutputCheck> check_results_path(const std::string& path, const app::Frontend& frontend);

@@ -3,6 +3,7 @@
 #include <map>
 #include <set>
 
+#include "engine/config/assignments.h"
 #include "engine/config/toml.h"
 #include "engine/text.h"
 #include "kernels/error.h"
@@ -128,10 +129,12 @@ void read_plot(const json& file, const std::string& origin, Sweep& sweep) {
   sweep.x = string_field(file, "plot/x", origin);
   sweep.score = string_field(file, "plot/score", origin);
   if (sweep.x.empty() || sweep.score.empty())
-    fail(ErrorCode::kUsage, "[plot] in {} needs x, a key of the grid, and score, such as \"ms\"", origin);
+    fail(ErrorCode::kUsage, "[plot] in {} needs x, such as \"bytes\" or a key of the grid, and score, such as \"fd\"",
+         origin);
+  if (std::ranges::contains(kProgress, sweep.x)) sweep.progress = std::exchange(sweep.x, "");
   std::vector<std::string> scores;
   for (const ScoreKind& score : kScores) scores.emplace_back(score.key);
-  scores.insert(scores.end(), kCosts.begin(), kCosts.end());
+  if (!sweep.x.empty()) scores.insert(scores.end(), kCosts.begin(), kCosts.end());
   if (!std::ranges::contains(scores, sweep.score))
     fail(ErrorCode::kUsage, "unknown plot.score {} in {}; did you mean \"{}\"?", sweep.score, origin,
          nearest(sweep.score, scores));
@@ -139,6 +142,8 @@ void read_plot(const json& file, const std::string& origin, Sweep& sweep) {
   if (!below.is_number() || below.get<double>() < 0 || below.get<double>() > 1)
     fail(ErrorCode::kUsage, "plot.fails_below is {} in {}, expected a number from 0 to 1", to_toml(below), origin);
   sweep.fails_below = below.get<double>();
+  if (sweep.fails_below > 0 && sweep.x.empty())
+    fail(ErrorCode::kUsage, "plot.fails_below in {} needs a key of the grid as plot.x; remove it", origin);
   const auto* const score = std::ranges::find(kScores, sweep.score, &ScoreKind::key);
   if (sweep.fails_below > 0 && score != std::end(kScores) && !score->higher_is_better)
     fail(ErrorCode::kUsage,
@@ -180,7 +185,7 @@ bool is_in_grid(const std::string& key, const Pairs& grid) {
 /// Throws Error(kUsage) if one of the assignments `sets` fixes the seed or a key of `grid`.
 void check_sets_avoid_grid(const std::vector<std::string>& sets, const Pairs& grid, const std::string& origin) {
   for (const std::string& assignment : sets) {
-    const std::string key = assignment.substr(0, assignment.find('='));
+    const std::string key = assigned_key(assignment);
     if (key == "run.seed") fail(ErrorCode::kUsage, "{} sets run.seed for each run; change its `seeds` instead", origin);
     if (is_in_grid(key, grid))
       fail(ErrorCode::kUsage, "{} is in the grid of {}, so it cannot be set for all runs", key, origin);
@@ -241,7 +246,8 @@ Sweep read_sweep(const std::string& toml, const std::string& origin, const std::
   // Several bases form one more axis of the grid.
   if (bases.size() > 1) grid.insert(grid.begin(), {"base", json(bases)});
   if (!sweep.x.empty() && !is_in_grid(sweep.x, grid))
-    fail(ErrorCode::kUsage, "plot.x is \"{}\" in {}, which is not in its grid", sweep.x, origin);
+    fail(ErrorCode::kUsage, "plot.x is \"{}\" in {}, which is not in its grid; expected one of its keys, or {}",
+         sweep.x, origin, format_list(std::vector<std::string>(std::from_range, kProgress), "or"));
 
   std::vector<std::string> common;
   for (const auto& [key, value] : flattened_section(file, "set", origin))

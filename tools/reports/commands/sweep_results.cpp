@@ -3,10 +3,10 @@
 #include <algorithm>
 #include <cmath>
 #include <map>
+#include <ranges>
 #include <set>
 
 #include "algorithms/metrics/metrics.h"
-#include "algorithms/metrics/student.h"
 #include "datasets/io/csv_cell.h"
 #include "engine/config/toml.h"
 #include "engine/io/files.h"
@@ -16,8 +16,8 @@
 #include "tools/app/format.h"
 #include "tools/app/outputs.h"
 #include "tools/app/scores.h"
-#include "tools/reports/chart.h"
 #include "tools/reports/commands/sweep.h"
+#include "tools/reports/curves.h"
 #include "tools/reports/html.h"
 #include "tools/reports/record.h"
 
@@ -71,16 +71,6 @@ std::vector<std::string> lines_of(const Sweep& sweep, const std::vector<SweepPoi
 
 constexpr double kSignificanceLevel = 0.05;
 constexpr size_t kMinSeedsToCompare = 3;
-
-/// Returns the two-sided p-value of Student's t-test for a zero mean.
-std::optional<double> t_test_p_value(const std::vector<double>& differences) {
-  const auto count = static_cast<double>(differences.size());
-  const double mean = mean_of(differences);
-  const double stddev = stddev_of(differences);
-  if (!(stddev > 1e-9 * std::abs(mean))) return mean == 0 ? std::optional(1.) : std::nullopt;  // No variance.
-  const double t = std::abs(mean) / stddev * std::sqrt(count);
-  return std::max(0., 1 - student_within(t, std::ssize(differences) - 1));
-}
 
 /// Returns a string that identifies everything that a run's scores depend on, other than its generator.
 std::string eval_setup(const SweepRun& run, const json& summary) {
@@ -159,14 +149,6 @@ std::vector<std::pair<ScoreKind, const SweepPoint*>> best_points(const std::vect
   return list;
 }
 
-/// Returns a - b for each seed that both have.
-std::vector<double> paired_differences(const SweepPoint::Value& a, const SweepPoint::Value& b) {
-  std::vector<double> differences;
-  for (const auto& [seed, value] : a.by_seed)
-    if (const auto other = b.by_seed.find(seed); other != b.by_seed.end()) differences.push_back(value - other->second);
-  return differences;
-}
-
 /// Computes each point's p-value against the best point of its evaluation group.
 void test_against_best(const ScoreKind& score, std::vector<SweepPoint>& points) {
   const auto best_of = best_by(score, points);
@@ -175,14 +157,13 @@ void test_against_best(const ScoreKind& score, std::vector<SweepPoint>& points) 
       if (value.name != score.key) continue;
       const auto best = best_of.find(point.eval_group);
       if (best == best_of.end() || &point == best->second) continue;
-      const std::vector<double> differences = paired_differences(value, *best->second->find(score.key));
-      if (differences.size() < kMinSeedsToCompare) continue;
-      const double difference = mean_of(differences);
+      const PairedTest test = paired_test(value.by_seed, best->second->find(score.key)->by_seed);
+      if (std::cmp_less(test.seeds, kMinSeedsToCompare)) continue;
       // On the common seeds alone, this point may beat the best one. The p-value would then mislead.
-      const bool is_no_better = score.higher_is_better ? difference <= 0 : difference >= 0;
+      const bool is_no_better = score.higher_is_better ? test.difference <= 0 : test.difference >= 0;
       if (is_no_better) {
-        value.p = t_test_p_value(differences);
-        value.tested = differences.size();
+        value.p = test.p;
+        value.tested = test.seeds;
       }
     }
 }
@@ -550,13 +531,15 @@ std::string latex_row(const std::vector<std::string>& cells) {
   return fmt::format("{} \\\\\n", fmt::join(cells, " & "));
 }
 
-/// Begins a LaTeX table whose columns are the grid's keys at `point`, the number of runs if `shows_runs`, and `scores`.
+/// Begins a LaTeX table whose columns are the grid's keys at `point`, the number of runs if `shows_runs`, `scores`, and
+/// the traffic.
 std::string latex_header(const SweepPoint& point, bool shows_runs, const std::vector<ScoreKind>& scores) {
   std::vector<std::string> cells;
   for (const auto& [key, value] : point.at) cells.push_back(latex_text(key));
   if (shows_runs) cells.emplace_back("runs");
   for (const ScoreKind& score : scores)
     cells.push_back(latex_text(score.key) + (score.higher_is_better ? " $\\uparrow$" : " $\\downarrow$"));
+  cells.emplace_back("bytes sent");
   const size_t keys = point.at.size();
   const std::string alignment = std::string(keys, 'l') + std::string(cells.size() - keys, 'r');
   return fmt::format("\\begin{{tabular}}{{{}}}\n\\toprule\n{}\\midrule\n", alignment, latex_row(cells));
@@ -577,7 +560,7 @@ std::string latex_score(const ScoreKind& score, const SweepPoint& point, const S
   return fmt::format("${}{}$", number, value->p ? "" : "{}^\\dagger");
 }
 
-/// Returns the scores as a LaTeX table for the booktabs package.
+/// Returns the scores and the traffic as a LaTeX table for the booktabs package.
 std::string sweep_latex(const std::vector<SweepPoint>& points) {
   std::vector<ScoreKind> scores;
   for (const ScoreKind& score : kScores)
@@ -596,6 +579,8 @@ std::string sweep_latex(const std::vector<SweepPoint>& points) {
       cells.push_back(fmt::format("{}{}", point.runs, point.failed ? fmt::format(" ({} failed)", point.failed) : ""));
     for (const ScoreKind& score : scores)
       cells.push_back(latex_score(score, point, leading[score.key][point.eval_group]));
+    const SweepPoint::Value* bytes = point.find("bytes");
+    cells.push_back(bytes ? latex_text(format_bytes(bytes->mean)) : "--");
     text += latex_row(cells);
   }
   return text + "\\bottomrule\n\\end{tabular}\n";
@@ -693,6 +678,32 @@ std::string sweep_page(const Sweep& sweep, const std::vector<SweepPoint>& points
 }
 
 }  // namespace
+
+std::string sweep_figure(const Sweep& sweep, const std::vector<SweepPoint>& points, const std::vector<Curves>& curves) {
+  const std::vector<std::string> names = value_names(points);
+  if (names.empty()) return "";
+  const std::string score = sweep.score.empty() ? names.front() : sweep.score;
+  Panel panel{figure_options(score, sweep.x.empty() ? sweep.progress : sweep.x)};
+  if (const std::string features = features_of_points(points); !features.empty()) panel.options.note += "; " + features;
+  if (sweep.x.empty()) {
+    std::vector<std::vector<Curves>> of_points(points.size());
+    for (size_t i = 0, point = 0; i < curves.size(); ++i) {
+      if (sweep.runs[i].at != points[point].at) ++point;
+      of_points[point].push_back(curves[i]);
+    }
+    for (const auto& [index, runs] : std::views::enumerate(of_points)) {
+      Series& line = panel.series.emplace_back(mean_curve(runs, sweep.progress, score));
+      line.name = line_of(points[index], "");
+      line.color = static_cast<int>(index);
+    }
+  } else if (has_numeric_x(sweep, points)) {
+    panel.series = sweep_curves(sweep, points, score);
+    for (Series& line : panel.series) line.has_band = true;
+  } else {
+    panel.rows = sweep_dot_rows(points, score);
+  }
+  return svg_figure({panel});
+}
 
 std::vector<OutputCheck> check_results_path(const std::string& path, const app::Frontend& frontend) {
   std::vector<OutputCheck> checks;
