@@ -408,7 +408,9 @@ std::string Settings::text(const std::string& key) const {
 }
 
 const json& Settings::raw(const std::string& key) const { return impl_->find(key).current; }
-bool Settings::has(const std::string& key) const { return impl_->values.contains(key); }
+bool Settings::has(const std::string& key) const {
+  return impl_->values.contains(key) && !impl_->withdrawn.contains(key);
+}
 bool Settings::is_set(const std::string& key) const { return impl_->find(key).set; }
 
 const std::vector<Settings::Option>& Settings::options() const { return impl_->options; }

@@ -5,6 +5,7 @@
 
 #include <optional>
 
+#include "algorithms/core/algorithm.h"
 #include "algorithms/core/context.h"
 #include "engine/distributed/batch.h"
 #include "tests/support/training.h"

@@ -1,6 +1,7 @@
 // Site datasets: worker numbering, compatibility checks, run manifests and checkpoint parts.
 #include "datasets/sites.h"
 
+#include "algorithms/core/gan_config.h"
 #include "algorithms/core/registry.h"
 #include "datasets/commands.h"
 #include "datasets/packed.h"

@@ -1,5 +1,6 @@
 // Compares what users run on a GPU with the CPU: the preset `auto`, with autotuned libraries inside CUDA graphs.
 // Without AGON_TEST_DEVICE it runs on the emulated GPU, with small images.
+#include "algorithms/core/gan_config.h"
 #include "algorithms/core/registry.h"
 #include "algorithms/metrics/extractor.h"
 #include "algorithms/settings/complete_settings.h"

@@ -4,6 +4,7 @@
 
 #include <set>
 
+#include "algorithms/core/gan_config.h"
 #include "algorithms/core/registry.h"
 #include "algorithms/metrics/extractor.h"
 #include "algorithms/settings/auto/auto_config.h"

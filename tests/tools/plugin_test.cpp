@@ -111,7 +111,7 @@ TEST_F(Plugin, SharesOnlyKeysThatCannotNameAFile) {
                                                           {"algorithm.table", "\"\"", "Text."},
                                                           {"algorithm.tables", "[]", "A list."},
                                                           {"run.threads", "1", "A new default."}},
-                                              .make = nullptr}};
+                                              .make = {}}};
     const auto is_shared = [](const char* key) { return app::key_scope(key) == app::KeyScope::kShared; };
     if (is_shared("algorithm.rate")) return false;  // Without a plugin, only the list counts.
     load_plugin(folder_ / "mine.so");

@@ -342,12 +342,11 @@ TEST(Learning, MixturesComeCloserToTheData) {
   const DataSource data = data_of(s, 2000);
   TrainContext context(s, data);
   const GeneratorSpec& spec = context.gan().generator;
-  const BatchedModel& generators = context
-                                       .add_model("generators", spec.network, context.gan().generator_options,
-                                                  Place::kWorkers, context.membership().local_workers())
-                                       .batched();
+  const agon::Model model = context.add_model("generators", spec.network, context.gan().generator_options,
+                                              Place::kWorkers, context.membership().local_workers());
+  const BatchedModel& generators = model.batched();
   const LipizzanerOptions options(s, 9);
-  Mixtures mixtures(context, options, generators);
+  Mixtures mixtures(context, options, model);
   Evaluator evaluator(context.device(), s, data);
   mixtures.set_distance(evaluator);
   for (uint64_t epoch = 0; epoch < 60; ++epoch)
