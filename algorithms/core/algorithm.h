@@ -9,7 +9,7 @@ namespace agon {
 /// and what travels, and so works with every preset. An algorithm is one file that follows its paper.
 class Algorithm : public Program {
  public:
-  /// Builds the networks of TrainContext::gan(). `context` must outlive the algorithm.
+  /// Keeps `context`, which must outlive the algorithm.
   explicit Algorithm(TrainContext& context);
 
   /// Returns the generators to evaluate, sample and save: the server's (MD-GAN's, FL-GAN's average) or one per worker.

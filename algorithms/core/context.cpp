@@ -91,11 +91,14 @@ TrainContext::TrainContext(const Settings& settings, const DataSource& data,
                         config().world.all_reduce == "ordered" ? AllReduceOrder::kOrdered : AllReduceOrder::kAuto);
   shards_ = make_shards(*this, data);
   init_screening(settings_, data, *world_);
+  is_served_ |= data.sites && world_->is_distributed() && data.sites->local_dataset().count() == 0;
+  if (algorithm_of(settings_).make.uses_gan()) gan();
 }
 
 TrainContext::TrainContext(const Settings& settings, const DataShape& data)
     : TrainContext(settings, data, local_communicator(), std::make_shared<CountingDevice>()) {
   shards_ = make_shards(*this, data);
+  if (algorithm_of(settings_).make.uses_gan()) gan();
 }
 
 const Schema& TrainContext::schema() const { return *data_; }

@@ -41,8 +41,7 @@ class TrainContext {
   const Workload& workload() const { return workload_; }
   /// Returns the description of the training data.
   const Schema& schema() const;
-  /// Returns the networks and the loss that the settings of an Algorithm describe. The first call builds them, and
-  /// gives the shards the columns that they read. Throws Error(kUsage) if they do not fit the data, and for another
+  /// Returns the networks and the loss that the settings of an Algorithm describe. Throws Error(kUsage) for another
   /// Program.
   const GanConfig& gan() const;
   /// Returns the run's length, and the mapping of its iterations to the planned ones, which a deadline can change.
@@ -100,7 +99,7 @@ class TrainContext {
   RunSchedule schedule_;
   std::unique_ptr<World> world_;
   std::unique_ptr<Shards> shards_;
-  mutable std::shared_ptr<GanConfig> gan_;  // null before gan()
+  mutable std::shared_ptr<GanConfig> gan_;  // null for a Program that is no Algorithm
   std::shared_ptr<ProgramNetworks> networks_;
 };
 

@@ -153,14 +153,17 @@ inline Value operator-(const Value& a) { return a * -1; }
 Value operator/(const Value& a, const Value& b);
 Value operator/(double a, const Value& b);
 inline Value operator/(const Value& a, double b) { return a * (1 / b); }
-/// Compares finite elements, and returns a constant that is 1 where the comparison holds, and 0 elsewhere.
+/// Compares finite elements, and returns a constant that is 1 where `a` is greater, and 0 elsewhere.
 Value operator>(const Value& a, double b);
-inline Value operator<(const Value& a, double b) { return -a > -b; }
-inline Value operator>=(const Value& a, double b) { return 1 - (a < b); }
-inline Value operator<=(const Value& a, double b) { return 1 - (a > b); }
 inline Value operator>(const Value& a, const Value& b) { return a - b > 0; }
+/// Compares like operator>.
+inline Value operator<(const Value& a, double b) { return -a > -b; }
 inline Value operator<(const Value& a, const Value& b) { return b > a; }
+/// Compares like operator>.
+inline Value operator>=(const Value& a, double b) { return 1 - (a < b); }
 inline Value operator>=(const Value& a, const Value& b) { return 1 - (a < b); }
+/// Compares like operator>.
+inline Value operator<=(const Value& a, double b) { return 1 - (a > b); }
 inline Value operator<=(const Value& a, const Value& b) { return 1 - (a > b); }
 /// Returns `a` where `condition` is not 0, and `b` elsewhere, like torch.where. Both must be finite, even where they
 /// are not chosen.

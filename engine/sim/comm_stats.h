@@ -33,8 +33,7 @@ class MessageKind {
   static MessageKind from_json(const UntrustedJson& saved);
   /// Returns the number of a constant, or else the name, for a checkpoint.
   nlohmann::json to_json() const;
-  /// Returns the name used in reports: "batches", "labels", "feedback", ...
-  friend std::string name(MessageKind kind) { return kind.name_.data(); }
+  friend std::string name(MessageKind kind);
 
   constexpr std::strong_ordering operator<=>(const MessageKind& other) const {
     return number_ == kNamed && other.number_ == kNamed ? name_ <=> other.name_ : number_ <=> other.number_;
@@ -51,6 +50,10 @@ class MessageKind {
   std::array<char, kMaxLength + 1> name_ = {};
 };
 
+/// Returns the name used in reports: "batches", "labels", "feedback", ...
+inline std::string name(MessageKind kind) { return kind.name_.data(); }
+
+/// @cond INTERNAL
 inline constexpr MessageKind MessageKind::kBatches{0, "batches"};
 inline constexpr MessageKind MessageKind::kLabels{1, "labels"};
 inline constexpr MessageKind MessageKind::kFeedback{2, "feedback"};
@@ -59,6 +62,7 @@ inline constexpr MessageKind MessageKind::kGenerators{4, "generators"};
 inline constexpr MessageKind MessageKind::kControl{5, "control"};
 inline constexpr MessageKind MessageKind::kGradients{6, "gradients"};
 inline constexpr MessageKind MessageKind::kTeachers{8, "teachers"};
+/// @endcond
 
 /// Identifies the server wherever a participant is expected. Workers are 0 .. N - 1.
 constexpr int64_t kServer = -1;

@@ -205,7 +205,8 @@ TEST_P(EveryAlgorithm, HonestSitesGetTheResultOfOneProcessWithoutScreening) {
   const std::vector<int> workers = {2, 1, 2};
   Overrides overrides = GetParam().overrides;
   const Outcome apart = Federation{overrides, {}, workers}.run(), together = simulate(overrides, workers);
-  EXPECT_EQ(apart.summary.weights_hash, together.summary.weights_hash);
+  const bool keeps_generators = GetParam().name == "local";
+  EXPECT_EQ(apart.summary.weights_hash == together.summary.weights_hash, !keeps_generators);
   EXPECT_EQ(apart.events(), together.events());
   EXPECT_EQ(apart.sites({"dropped"}), kNobody);
 

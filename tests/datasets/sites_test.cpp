@@ -455,7 +455,7 @@ class ThreadedSites {
 
 TEST(Sites, MatchSingleProcessBitwise) {
   for (const auto& [name, kind] : algorithm_kinds()) {
-    if (name == "standalone") continue;
+    if (name == "standalone" || name == "local") continue;  // Their generators do not leave the sites.
     SCOPED_TRACE(name);
     std::vector<std::string> overrides = kind.check_overrides;
     overrides.insert(overrides.end(),

@@ -141,14 +141,16 @@ TEST(Compress, PackedMessageEqualsRoundTrip) {
   }
 }
 
-TEST(Decompress, StaysWithinTheRowForAnyIndex) {
+TEST(Decompress, MarksTheRowForAnIndexOutsideIt) {
   const auto device = test_device();
   for (const int32_t index : {-1, 3, INT32_MAX}) {
     Buffer<int32_t> message(device, 2);
     message.set(std::vector{index, std::bit_cast<int32_t>(5.f)});
     const Buffer<float> x(device, 5);
     device->run(ops::Decompress{Codec::kTopK, 1, 3, reinterpret_cast<std::byte*>(message.data()), x.data() + 1, 1});
-    EXPECT_EQ(x.host(), (std::vector{0.f, 0.f, 0.f, 5.f, 0.f})) << index;
+    std::vector<float> found = x.host();
+    EXPECT_TRUE(std::isnan(std::exchange(found[3], 0.f))) << index;
+    EXPECT_EQ(found, std::vector(5, 0.f)) << index;
   }
 }
 

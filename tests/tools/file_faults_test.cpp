@@ -86,6 +86,10 @@ TEST_P(AnyFileFault, LeavesAReadableAndResumableRun) {
     std::erase(names, "checkpoints/iteration-000000003.safetensors");  // A leftover checkpoint is harmless.
     return names;
   };
+  const auto without_snapshots = [](std::vector<std::string> names) {
+    std::erase_if(names, [](const std::string& name) { return name.starts_with("checkpoints/generator-0"); });
+    return names;
+  };
   const Outcome whole = run(train);
   ASSERT_EQ(whole.code, 0) << whole.err;
   const json weights = json::parse(whole.last_line())["weights_hash"], log = logged(folder_ / "run");
@@ -118,7 +122,9 @@ TEST_P(AnyFileFault, LeavesAReadableAndResumableRun) {
     EXPECT_EQ(resumed.code, 0) << resumed.err;
     if (resumed.code != 0) continue;
     EXPECT_EQ(json::parse(resumed.last_line())["weights_hash"], weights);
-    EXPECT_EQ(files_of_run(), files);
+    // A checkpoint whose snapshot the fault prevented gives its generator all the same.
+    EXPECT_EQ(run("agon sample run/checkpoints/iteration-000000006.safetensors --count 9 --out last.png").code, 0);
+    EXPECT_EQ(without_snapshots(files_of_run()), without_snapshots(files));
     EXPECT_EQ(logged(folder_ / "run"), log);
   }
 }

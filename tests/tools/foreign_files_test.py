@@ -187,6 +187,7 @@ class Rights(Case):
         """Checks that the run with `flags` reads "private" only if they are repeated, as the error says."""
         self.agon(f"train tiny.toml --data {data} {flags} --out run")
         Path("sweep.toml").write_text('base = "run/config.toml"\nseeds = [1]')
+        Path("run/checkpoints/generator-000000004.safetensors").unlink()  # so that sample reads the checkpoint's settings
         with watching("private") as events:
             self.agon("report run --out r.html")
             self.assertIn("if you trust it, add", Path("r.html").read_text())

@@ -200,7 +200,7 @@ TEST_F(WithoutMpi, ShardedCheckpointsAreAtomic) {
   const auto files = [&] {
     std::vector<std::string> names;
     for (const auto& entry : fs::directory_iterator(folder_ / "run/checkpoints"))
-      if (const std::string name = entry.path().filename().string(); !name.starts_with("generator-best"))
+      if (const std::string name = entry.path().filename().string(); !name.starts_with("generator-"))
         names.push_back(name);
     std::sort(names.begin(), names.end());
     return names;

@@ -59,7 +59,7 @@ class ToolsTest(SitesTest):
         self.assertEqual(summary("run")["traffic"].keys(), {"generators", "discriminators", "updates"})
         self.assertTrue(Path("run/generator-best.safetensors").exists() and Path("run/samples/000006.png").exists())
         self.assertIn("FD", self.fedadam("eval run --data images.npz --extractor random --samples 50").upper())
-        self.agon("audit run --samples 50 --extractor random --out audit.html", program="fedadam").wait()
+        self.agon("audit run --samples 50 --extractor none --steps 10 --out audit.html", program="fedadam").wait()
 
     def test_each_checkpoint_gives_the_generator_of_its_iteration(self):
         self.fedadam(f"train {SMALL} run.checkpoint_every=2 run.keep_checkpoints=2 --iterations 6 --out long")

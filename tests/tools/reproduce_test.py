@@ -217,7 +217,7 @@ def test_runs(folder):
     assert sorted(parts, key=page.index) == list(parts), page
     with open(os.path.join(folder, "results", "index.md"), encoding="utf-8") as file:
         assert "| [learns](paper.md#learns) | 6 |" in file.read()
-    assert os.path.getsize(os.path.join(folder, "results", "figures", "learns.png")) > 10000
+    assert os.path.getsize(os.path.join(folder, "results", "figures", "learns.svg")) > 2000
     images = {point: (seed, run["image"]) for (point, seed), run in after.items() if "image" in run}
     assert len(images) == sum("image" in run for run in after.values()) == 2, images
     for point, (seed, image) in images.items():

@@ -240,8 +240,13 @@ class UsageTest(unittest.TestCase):
         self.assertIn("--data", self.call("agon", "audit", self.out, code=2))
         quick = ["--samples", 20, "--steps", 10, "--extractor", "none"]
         self.assertNotIn("does not know", self.call("agon", "audit", self.out, "--data", DATA / "fruit.npz", *quick))
-        checkpoint = next(self.out.glob("checkpoints/*.safetensors"))
-        self.assertIn(f"pass {self.out},", self.call("agon", "sample", checkpoint, "--count", 1, "--out", DATA / "x.png", code=2))
+        checkpoint = next(self.out.glob("checkpoints/iteration-*.safetensors"))
+        sample = ["agon", "sample", checkpoint, "--count", 1, "--out", DATA / "of-checkpoint.png"]
+        self.call(*sample)
+        for snapshot in self.out.glob("checkpoints/generator-*"):
+            snapshot.unlink()
+        (DATA / "of-checkpoint.png").unlink()
+        self.assertIn(f"pass {self.out},", self.call(*sample, code=2))
         self.assertIn("name its run folder", self.train(f"generator.init_from={checkpoint}", code=3))
 
     def test_refuses_weights_that_do_not_fit(self):

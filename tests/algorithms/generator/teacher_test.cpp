@@ -80,8 +80,9 @@ TEST_P(TeacherRun, MatchesItsPlanInAnyProcessesAndAfterAResume) {
   EXPECT_NE(teacher, initial);
   const auto expect_the_same = [&](Trainer& trainer) {
     const Summary summary = trainer.fit();
+    const Generator generator = trainer.generator();
     if (!trainer.context().world().is_server()) return;
-    EXPECT_EQ(weights_hash(trainer.generator().teacher()->weights()), teacher);
+    EXPECT_EQ(weights_hash(generator.teacher()->weights()), teacher);
     EXPECT_EQ(summary.weights_hash, expected.weights_hash);
     EXPECT_EQ(summary.comm_stats.entries(), expected.comm_stats.entries());
   };

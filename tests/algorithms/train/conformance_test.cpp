@@ -169,7 +169,7 @@ TEST(BadAlgorithms, GetHelpfulErrors) {
         Row{"bad-forgets", "recipe", "iteration 2 differs in"},
         Row{"bad-forgets-small-workers", "data", "does not depend on the 8 samples of worker 4 (1 of 5 workers"},
         Row{"bad-twice", "plan", "two algorithms are named \"bad-twice\""},
-        Row{"bad-depends-on-weights", "plan", "but not on learned values"},
+        Row{"bad-depends-on-weights", "plan", "values that item() or to_host() return in iterate()"},
         Row{"bad-depends-on-process", "processes", "processes and with one differ in the generator's weights"}}) {
     SCOPED_TRACE(row.algorithm);
     for (const ConformanceCheck& requirement : conformance_checks()) {

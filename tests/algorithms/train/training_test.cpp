@@ -529,7 +529,7 @@ TEST(Faults, ScheduleOfALongRunIsFast) {
 
 TEST(Faults, JoiningWorkerCopiesAnother) {
   const Settings s = settings_of(kRing, {"world.crash=[\"3:1\"]", "world.join=[\"8:1\"]", "run.iterations=8",
-                                         "gan.shared_init=false", "algorithm.swap_epochs=0"});
+                                         "gan.shared_init=false", "algorithm.swap_epochs=1000"});
   Trainer trainer(s, data_of(s));
   trainer.fit();
   const std::vector<Event> events = FaultSchedule(s, 5, 8, 3).events();

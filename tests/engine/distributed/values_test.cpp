@@ -102,6 +102,21 @@ TEST(Values, ProcessesDoNotChangeWhatArrives) {
   }
 }
 
+TEST(Values, ScreeningLeavesOutWhatIsNotFinite) {
+  for (const Compression compression : {Compression{}, {kTopK, 1}, {kBf16}})
+    for (const int count : {1, 3})
+      run_as_processes(count, [&](const std::shared_ptr<Communicator>& ranks) {
+        World world(open_device("cpu", 1), kWorkers, /*seed=*/1, {.processes = ranks});
+        world.enable_screening({"a", "b", "c", "d"});
+        world.next_iteration();
+        const Value x = world.from_workers(
+            1, {}, [](int64_t worker) { return Floats{worker == 2 ? INFINITY : static_cast<float>(worker + 1)}; });
+        expect_near(world.average(x, kWeights, {.compression = compression}).to_host(), {(1 * 1 + 4 * 4) / 5.f});
+        const Floats mixed = world.mix(x, Mixing::matrix(kMatrix), {.compression = compression}).to_host();
+        expect_near(mixed, {1.5, 2, (0.25 * 1 + 0.5 * 4) / 0.75, 1});
+      });
+}
+
 TEST(Values, MistakesInSending) {
   World world(test_device(), kWorkers, /*seed=*/1);
   const Value x = world.from_workers(1, kVector, numbers_of);

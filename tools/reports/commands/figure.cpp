@@ -67,6 +67,7 @@ class RecordedRuns {
   }
 
   Series curve(const std::string& point, const std::string& score) const {
+    if (!runs_.contains(point)) return {};
     return mean_curve(std::vector<Curves>(std::from_range, runs_.at(point) | std::views::values), x_, score);
   }
 
