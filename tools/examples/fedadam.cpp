@@ -11,7 +11,7 @@ constexpr Shape kLatent{.channels = 100};
 struct Options {
   Keys keys;
   int64_t steps = keys.integer("algorithm.steps", 20, {1, 100}, "Steps of each worker in a round.", "2");
-  double server_rate = keys.number("algorithm.server_rate", 3e-3, {0}, "Learning rate of the server's Adam.");
+  double server_rate = keys.number("algorithm.server_rate", 1e-3, {0}, "Learning rate of the server's Adam.");
 };
 
 class FedAdam : public Program {
