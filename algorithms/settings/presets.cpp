@@ -208,10 +208,11 @@ std::optional<Composition> split_preset_name(const std::string& name) {
 }
 
 /// Throws Error(kUsage) naming the entry of `list` that is closest to `name`.
-[[noreturn]] void fail_unknown(const std::vector<Preset>& list, const char* what, const std::string& name) {
+[[noreturn]] void fail_unknown(const std::vector<Preset>& list, const char* what, const std::string& name,
+                               const char* advice = "") {
   std::vector<std::string> names;
   for (const Preset& candidate : list) names.push_back(candidate.name);
-  fail(ErrorCode::kUsage, "there is no {} \"{}\"; did you mean \"{}\"?", what, name, nearest(name, names));
+  fail(ErrorCode::kUsage, "there is no {} \"{}\"; did you mean \"{}\"?{}", what, name, nearest(name, names), advice);
 }
 
 /// Throws Error(kUsage) explaining why known parts do not go together, and which networks would.
@@ -240,7 +241,7 @@ Preset preset(const std::string& name) {
   for (const Preset& file : preset_catalog().files)
     if (file.name == name) return file;
   const std::optional<Composition> parts = split_preset_name(name);
-  if (!parts) fail_unknown(presets(), "preset", name);
+  if (!parts) fail_unknown(presets(), "preset", name, " A program of your own needs its binary, or --plugin.");
   if (!parts->is_valid()) fail_combination(name, *parts);
   return parts->to_preset();
 }

@@ -312,7 +312,7 @@ std::string check_checkpoints(const Settings& base, const DataSource& data) {
       return fmt::format(
           "iteration {} differs in {} after resuming from the checkpoint of iteration {}; the algorithm keeps state "
           "between iterations that is not in the checkpoint: keep tensors in a world.register_buffer(), and register "
-          "other members in the constructor with context.state().add(\"name\", member)",
+          "other members in the constructor with context().state().add(\"name\", member)",
           iteration + 1, parts, iteration);
   }
   return "";

@@ -119,8 +119,9 @@ void Program::run_iteration() {
 
 void Program::call(const char* method, const std::function<void()>& code) {
   const auto fail_in_method = [&](ErrorCode error, const std::string& reason) {
-    fail(error, "algorithm \"{}\", {} at iteration {}: {}", context_.config().algorithm.name, method, world.iteration(),
-         reason);
+    fail(error, "algorithm \"{}\", {} at iteration {}: {}{}", context_.config().algorithm.name, method,
+         world.iteration(), reason,
+         world.loop().may_be_steered ? " (in the dry run before training, item() and to_host() return only ones)" : "");
   };
   try {
     const RunningCode running(context_, TrainingLoop::ProgramCode::kMethod);

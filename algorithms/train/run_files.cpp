@@ -62,7 +62,10 @@ std::string generator_file(const std::string& path) {
       models.push_back(file);
   if (models.size() == 1) return models.front();
   if (!models.empty())
-    fail(ErrorCode::kUsage, "{} holds several models; pass one of them: {:.1000}", path, format_list(models, "or"));
+    fail(ErrorCode::kUsage,
+         "{} holds several models; pass one of them: {:.1000}. If they make up one generator, list them in the "
+         "program's generator_models(), and train again",
+         path, format_list(models, "or"));
   fail(ErrorCode::kData,
        "{} holds no generator.safetensors; a run writes it at its first checkpoint, and a loop of one's own with "
        "Model::save()",

@@ -179,7 +179,8 @@ class CheckpointReader {
     const auto incompatible = [&](const std::string& contents) {
       return IncompatibleCheckpoint(
           ErrorCode::kData,
-          fmt::format("{} does not fit these settings: it has {}; resume with the settings that the run started with",
+          fmt::format("{} does not fit these settings: it has {}; resume with the settings and the program "
+                      "that the run started with",
                       path_, contents));
     };
     StateRegistry& state = target.world.state();

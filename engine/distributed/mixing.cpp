@@ -1,5 +1,7 @@
 #include "engine/distributed/mixing.h"
 
+#include <fmt/ranges.h>
+
 #include <algorithm>
 #include <cmath>
 #include <numeric>
@@ -51,12 +53,14 @@ Mixing Mixing::average(int64_t workers, const std::vector<double>& weights, cons
   for (const auto length : {std::ssize(weights), std::ssize(receives)})
     if (length > 0 && length != workers)
       fail(ErrorCode::kUsage, "Mixing::average() expected one entry for each of {} workers, got {}", workers, length);
+  if (!std::ranges::all_of(weights, [](double weight) { return weight >= 0 && std::isfinite(weight); }))
+    fail(ErrorCode::kUsage, "average() expected finite weights of at least 0, got [{}]", fmt::join(weights, ", "));
   const auto weight = [&](int64_t j) { return weights.empty() ? 1.0 : weights[j]; };
   double total = 0;
   for (int64_t j = 0; j < workers; ++j) total += weight(j);
   if (!(total > 0))
-    fail(ErrorCode::kUsage, "Mixing::average() expected the weights of the {} workers to have a positive sum, got {}",
-         workers, total);
+    fail(ErrorCode::kUsage, "average() expected the weights of the {} workers to have a positive sum, got {}", workers,
+         total);
   ops::Mix::Rows mean;  // a single sparse row of the normalized weights
   for (int64_t j = 0; j < workers; ++j)
     if (weight(j) > 0) {

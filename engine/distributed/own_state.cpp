@@ -118,7 +118,7 @@ void OwnState::expect(int64_t worker) {
 }
 
 void OwnState::keep(int64_t worker) {
-  if (fresh_.contains(worker) && !empty()) kept_[worker] = of(worker);
+  if (world_.membership().replica_of(worker) && world_.device().holds_data() && !empty()) kept_[worker] = of(worker);
 }
 
 void OwnState::write_model(const std::string& name, int64_t worker, const WorkerState& state) {

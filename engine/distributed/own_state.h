@@ -54,7 +54,7 @@ class OwnState {
   /// Announces that `worker` may join later, and remembers its current state as that of a fresh start. Call it before
   /// the first iteration. Does nothing for a worker of another rank.
   void expect(int64_t worker);
-  /// Keeps the state of `worker`, which is about to leave, if it was announced.
+  /// Keeps the state of `worker`, which is about to leave. Does nothing for a worker of another rank.
   void keep(int64_t worker);
   /// Returns the states of the local workers that are away, by worker. Checkpoints hold them.
   std::map<int64_t, WorkerState>& kept() { return kept_; }

@@ -135,9 +135,11 @@ ops::Mix::Rows with_identity_rows(const Mixing& matrix) {
   return full;
 }
 
-void check_weights(const std::vector<double>& weights) {
-  if (!std::ranges::all_of(weights, [](double weight) { return weight >= 0 && std::isfinite(weight); }))
-    fail(ErrorCode::kUsage, "average() expected finite weights of at least 0, got [{}]", fmt::join(weights, ", "));
+/// Returns `weights`, or equal ones if a dry run has derived invalid weights from the values that it makes up.
+std::vector<double> usable_weights(const TrainingLoop& loop, const std::vector<double>& weights) {
+  const bool are_valid = std::ranges::all_of(weights, [](double one) { return one >= 0 && std::isfinite(one); }) &&
+                         std::ranges::any_of(weights, [](double one) { return one > 0; });
+  return are_valid || !loop.may_be_steered ? weights : std::vector(weights.size(), 1.0);
 }
 
 }  // namespace
@@ -196,7 +198,8 @@ std::vector<Samples> World::scatter(const Samples& x, const ScatterOptions& requ
 }
 
 Value World::reduce(Value feedback, int64_t shift, double scale, const ScatterOptions& options) {
-  const ReduceOptions& backward = options.backward;
+  ReduceOptions backward = options.backward;
+  backward.weights = usable_weights(loop(), backward.weights);
   const bool is_compressed = backward.compression.kind != Compression::Kind::kNone;
   loop().check_agreement(fmt::format("the backward pass of scatter() of {} with compression {}", shape_text(feedback),
                                      static_cast<int>(backward.compression.kind)));
@@ -288,9 +291,8 @@ Value World::mix(const Value& x, const Mixing& matrix, const SendOptions& option
 }
 
 Value World::average(const Value& x, const std::vector<double>& weights, const SendOptions& options) {
-  check_weights(weights);
   const int64_t N = std::ssize(membership_.owners());
-  const Mixing matrix = Mixing::average(N, weights, /*receives=*/std::vector(N, false));
+  const Mixing matrix = Mixing::average(N, usable_weights(loop(), weights), /*receives=*/std::vector(N, false));
   note(loop().tape(Place::kWorkers), matrix);
   const MessageKind kind = begin_send(loop(), "average()", x, Place::kWorkers, options);
   loop().note_outgoing(x, "the server");
@@ -350,8 +352,8 @@ void World::mix(const Model& model, const Mixing& matrix, const MixOptions& opti
 }
 
 void World::average(const Model& model, const std::vector<double>& weights) {
-  check_weights(weights);
-  mix(model, Mixing::average(std::ssize(membership_.owners()), weights), {.route = Route::kServer});
+  mix(model, Mixing::average(std::ssize(membership_.owners()), usable_weights(loop(), weights)),
+      {.route = Route::kServer});
 }
 
 void World::average(const Model& model, const Mixing& matrix, const Model& server, const AverageOptions& options) {

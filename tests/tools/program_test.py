@@ -102,7 +102,7 @@ class ProgramTest(SitesTest):
         self.assertNotRegex(self.faulty("--help") + self.faulty("train --help") + self.faulty("join --help"), "agon (train|serve|join)")
 
     def test_explains_mistakes_with_advice_that_works(self):
-        for mistake, command, code, says in (("host-state", "check", 4, "context.state().add"),
+        for mistake, command, code, says in (("host-state", "check", 4, "context().state().add"),
                                              ("late-model", "train", 2, "make it a member"),
                                              ("early-collective", "train", 2, "move it to iterate()"),
                                              ("own-loop", "train", 2, "remove next_iteration()"),

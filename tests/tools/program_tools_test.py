@@ -120,6 +120,12 @@ class ToolsTest(SitesTest):
         self.assertNotEqual(mean_scores("sweep-other"), mean_scores("sweep-random"))
         self.assertEqual(Path("s/sweep.csv").read_text(), before)
         self.assertTrue(Path("s/sweep-other.svg").exists())
+        self.assertRegex(sweep("", "--rescore random --set run.log_every=3", code=2), r"run.log_every is \d+ there, and 3 here")
+        Path("rebuilt").write_bytes((BUILD / "bin/fedadam").read_bytes() + b"\0")
+        Path("rebuilt").chmod(0o755)
+        for flags, code in ("", 2), ("--rescore random", 0):  # Another build may score, but not train.
+            self.agon(f"sweep s.toml --data strokes.safetensors --out s --quiet {flags}", ["env", f"LD_LIBRARY_PATH={BUILD}/lib"],
+                      Path("rebuilt").absolute()).wait(code)
         self.assertIn("or seconds_simulated", sweep('plot = {x = "time", score = "fd"}', code=2))
 
 
@@ -147,6 +153,19 @@ class SteeringTest(SitesTest):
         self.assertIn("resuming from iteration 6", self.steered("train --resume --out parts"))
         for name in "generator", "head", "even", "odd":
             self.assertTrue(Path(f"whole/{name}.safetensors").read_bytes() == Path(f"parts/{name}.safetensors").read_bytes(), name)
+
+    def test_a_worker_returns_with_its_state_in_a_run_that_is_extended(self):
+        crash, join = "--set 'world.crash=[\"3:1\"]'", "--set 'world.join=[\"8:1\"]'"
+        self.steered(f"train --out whole {crash} {join}")
+        for name, first, then in ("listed", join, ""), ("added", "", join):
+            self.steered(f"train --out {name} --iterations 6 {crash} {first}")
+            self.assertNotIn("afresh", self.steered(f"train --resume --out {name} --iterations 12 {then}"))
+            self.assertEqual(summary(name)["weights_hash"], summary("whole")["weights_hash"])
+        self.assertIn("the first of 4 workers", self.steered("sample whole/checkpoints/iteration-000000012.safetensors --count 1 --out x.npy"))
+
+    def test_an_error_in_the_dry_run_says_that_its_values_are_made_up(self):
+        with mock.patch.dict(os.environ, CHOOSES_NOBODY="1"):
+            self.assertRegex(self.steered("train --out run", 2), "positive sum, got 0 .*return only ones")
 
     def test_its_generator_is_its_models_in_order(self):
         self.steered("train --out run")

@@ -586,6 +586,8 @@ Generator open_generator(std::shared_ptr<Device> device, const std::string& path
     frontend.print("agon: the run collapsed or diverged; using its best generator, {}\n", file);
   else if (was_chosen_from_folder)
     warn_of_other_generators(summary, frontend);
+  else if (const fs::path folder = fs::absolute(file).parent_path(); file != path && folder.filename() == "checkpoints")
+    warn_of_other_generators(read_json_file(Folder(folder.parent_path()) / "summary.json"), frontend);
   return for_sampling(Generator::open(std::move(device), file, with_teacher));
 }
 

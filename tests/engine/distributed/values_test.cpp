@@ -122,6 +122,8 @@ TEST(Values, MistakesInSending) {
   const Value x = world.from_workers(1, kVector, numbers_of);
   EXPECT_MISTAKE("a name of 1 to 30", world.gather(x, {.name = "a/b"}));
   EXPECT_MISTAKE("a fraction in (0, 1]", world.average(x, {}, {.compression = {kInt8, 0.5}}));
+  EXPECT_MISTAKE("finite weights of at least 0", Mixing::average(2, {1, -0.5}));
+  EXPECT_MISTAKE("a positive sum", world.average(x, {0, 0, 0, 0}));
   EXPECT_MISTAKE("a matrix for the 4 workers", world.mix(x, Mixing::matrix({{1}})));
   EXPECT_MISTAKE("at most 32 names", for (int i = 0; i < 40; ++i) world.gather(x, {.name = std::to_string(i)}));
 }

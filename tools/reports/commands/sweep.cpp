@@ -128,6 +128,14 @@ void check_run(const Settings& settings, SharedData& data, bool plan, bool is_ne
   }
 }
 
+/// Returns " (KEY is A there, and B here)" for the first key that both settings have with different values, or "".
+std::string first_difference(const Settings& there, const Settings& here) {
+  for (const Settings::Option& option : there.options())
+    if (const std::string& key = option.key; here.has(key) && there.has(key) && there.raw(key) != here.raw(key))
+      return fmt::format(" ({} is {} there, and {} here)", key, to_toml(there.raw(key)), to_toml(here.raw(key)));
+  return "";
+}
+
 /// Returns the summary of the run in `folder` if it has finished, and nullopt otherwise. Throws Error(kUsage) if the
 /// folder is not a run folder, or holds a run with other `settings`.
 std::optional<json> finished_summary(const std::string& folder, const Settings& settings) {
@@ -141,8 +149,10 @@ std::optional<json> finished_summary(const std::string& folder, const Settings& 
   const bool has_sites = !(config_of(expected).data.sites + read_options(expected).site_column).empty();
   if (has_sites) expected.set_integer("world.workers", config_of(recorded).world.workers);
   if (recorded.to_toml() != expected.to_toml())
-    fail(ErrorCode::kUsage, "{} contains a run with different settings than the sweep specifies; choose another --out",
-         folder);
+    fail(ErrorCode::kUsage,
+         "{} contains a run with different settings than the sweep specifies{}; repeat the --data and --set that it "
+         "was trained with, or choose another --out",
+         folder, first_difference(recorded, expected));
   if (state != FolderState::kFinished) return std::nullopt;
   return read_summary(folder);
 }
@@ -185,6 +195,16 @@ void check_same_code(std::span<const SweptRun> runs) {
        "another --out, or "
        "discard the old results with: rm -r {}",
        folders.size() == 1 ? "1 run was" : fmt::format("{} runs were", folders.size()), fmt::join(folders, " "));
+}
+
+/// Takes the results of `runs` from whichever build has made them, if none is left to train.
+void accept_other_code_if_finished(std::span<SweptRun> runs) {
+  const auto has_ended = [](const SweptRun& swept) {
+    return swept.has_other_code ? folder_state(swept.folder) == FolderState::kFinished : !swept.is_pending();
+  };
+  if (!std::ranges::all_of(runs, has_ended)) return;
+  for (SweptRun& swept : runs)
+    if (std::exchange(swept.has_other_code, false)) swept.summary = finished_summary(swept.folder, swept.settings);
 }
 
 /// Loads the summary or failure that an earlier invocation left in the run's folder, unless other code has made it.
@@ -292,6 +312,8 @@ std::string results_path(const SweepArguments& arguments) {
 std::pair<json, Curves> result_of(const SweptRun& swept, Rescorer* rescorer) {
   json summary = *swept.summary;
   if (rescorer) {
+    if (summary.value("/scores/generators"_json_pointer, json(1)) != 1)
+      print_stderr("{}: scoring only the first of the workers' generators\n", swept.run.name);
     json line = summary["scores"] = rescorer->scores_of(swept);
     line.update({{"kind", "evaluation"}, {"iteration", summary.value("iterations", int64_t{0})}});
     for (const char* cost : kCosts) line[cost] = cost_of(summary, cost).value_or(NAN);
@@ -438,6 +460,7 @@ void sweep(SweepArguments arguments) {
   for (const SweepRun& run : sweep.runs)
     with_run_context(sweep, run, [&] { runs.push_back(prepare_swept_run(run, arguments, sets)); });
   check_keys_apply(runs);
+  if (!arguments.rescore.empty()) accept_other_code_if_finished(runs);
   check_same_code(runs);
   SharedData data;
   for (const SweptRun& swept : runs)
@@ -459,7 +482,7 @@ void add_sweep(CLI::App& program) {
   const auto arguments = std::make_shared<SweepArguments>();
   CLI::App* command = program.add_subcommand("sweep", "Train a grid of settings and seeds, and aggregate the results");
   std::string names;
-  for (const Preset& preset : sweep_presets()) names += fmt::format("  {:<24}{}\n", preset.name, preset.about);
+  for (const Preset& preset : sweep_presets()) names += fmt::format("  {:<27} {}\n", preset.name, preset.about);
   command->add_option("FILE.toml|SWEEP", arguments->source, "A sweep file, or a built-in sweep")->required();
   command->add_option("--set", arguments->assignments, "Override a key in all runs (repeatable)")
       ->allow_extra_args(false)
