@@ -54,7 +54,7 @@ def answer_of(program: str | os.PathLike[str], request: str) -> dict[str, Any]:
         answer = agon(program, "figure", file.name, capture_output=True)
     if answer.returncode:
         fail(f"{answer.stderr.strip()} (reported by {program}, which may be older than this script; if so, delete that copy)")
-    return json.loads(answer.stdout)
+    return dict(json.loads(answer.stdout))
 
 
 class Figure:
@@ -210,7 +210,7 @@ class Figure:
         """Returns agon's plot and statistics of the recorded runs; see tools/reports/commands/figure.cpp."""
         runs = {point: {seed: {key: run[key] for key in CURVES if key in run} for seed, run in seeds.items()} for point, seeds in self.runs.items()}
         request = {"runs": runs, "points": list(runs), "x": self.axis(), "scores": self.scores()}
-        if self.at:
+        if self.at and self.figure:
             request |= {"over": self.figure["over"],
                         "lines": [{"name": name, "points": self.line(pattern)} for name, pattern in self.figure.get("lines", {"": ".*"}).items()]}
         return answer_of(self.program, json.dumps(request))
