@@ -71,7 +71,7 @@ BatchedModel& StateRegistry::add_partial_model(const std::string& name, std::sha
   std::vector<int64_t> local = holders;
   std::erase_if(local,
                 [&](int64_t worker) { return world_.membership().rank_of(worker) != world_.processes().rank(); });
-  BatchedModel& model = add_model(name, std::move(network), std::move(options), Place::kWorkers, local);
+  BatchedModel& model = add_model(name, std::move(network), options, Place::kWorkers, local);
   models_.back().holders = holders;
   models_.back().local_holders = std::move(local);
   partial_models_.push_back(&models_.back());

@@ -246,7 +246,8 @@ Value World::gather(const Value& x, std::vector<bool>* accepted) {
 Value World::gather(const Value& x, const SendOptions& options) {
   const MessageKind kind = begin_send(loop(), "gather()", x, Place::kWorkers, options);
   loop().note_outgoing(x, "the server");
-  const Value original = x;  // `x` may be SendOptions::lost itself.
+  // NOLINTNEXTLINE(performance-unnecessary-copy-initialization): `x` may be SendOptions::lost itself
+  const Value original = x;
   if (options.lost) decoded(original, options);
   const bool is_lossless = options.compression.kind == Compression::Kind::kNone;
   const Value sent = is_lossless ? original : loop().tape(Place::kWorkers).copy(original);
@@ -279,7 +280,8 @@ Value World::mix(const Value& x, const Mixing& matrix, const SendOptions& option
          "membership().owners()",
          N, matrix.workers());
   loop().note_outgoing(x, "other sites, by way of the server");
-  const Value original = x;  // `x` may be SendOptions::lost itself.
+  // NOLINTNEXTLINE(performance-unnecessary-copy-initialization): `x` may be SendOptions::lost itself
+  const Value original = x;
   const Value arriving = decoded(original, options);
   const Value y = workers.empty(sizes_of(original));
   std::vector<int> ranks;
@@ -296,7 +298,8 @@ Value World::average(const Value& x, const std::vector<double>& weights, const S
   note(loop().tape(Place::kWorkers), matrix);
   const MessageKind kind = begin_send(loop(), "average()", x, Place::kWorkers, options);
   loop().note_outgoing(x, "the server");
-  const Value original = x;  // `x` may be SendOptions::lost itself.
+  // NOLINTNEXTLINE(performance-unnecessary-copy-initialization): `x` may be SendOptions::lost itself
+  const Value original = x;
   const Value arriving = decoded(original, options);
   std::vector<int64_t> senders;
   for (const int64_t n : matrix.mean().column) senders.push_back(membership_.owners()[n]);

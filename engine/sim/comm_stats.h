@@ -38,7 +38,7 @@ class MessageKind {
   constexpr std::strong_ordering operator<=>(const MessageKind& other) const {
     return number_ == kNamed && other.number_ == kNamed ? name_ <=> other.name_ : number_ <=> other.number_;
   }
-  constexpr bool operator==(const MessageKind& other) const { return *this <=> other == 0; }
+  constexpr bool operator==(const MessageKind& other) const { return std::is_eq(*this <=> other); }
 
  private:
   static constexpr int8_t kNamed = INT8_MAX;
