@@ -103,7 +103,8 @@ function(agon_library target name)
   add_library(${target} SHARED)
   add_library(agon::${name} ALIAS ${target})
   set_target_properties(${target} PROPERTIES EXPORT_NAME ${name} VERSION ${PROJECT_VERSION} SOVERSION 0
-                                             LINK_DEPENDS ${version_script})
+                                             LINK_DEPENDS ${version_script}
+                                             INTERFACE_LINK_DEPENDS $<BUILD_INTERFACE:${version_script}>)
   # Bind to the library's own copies of inline functions: a program's are less optimized, and not instrumented.
   target_link_options(${target} PRIVATE -Wl,-Bsymbolic-functions -Wl,--version-script=${version_script})
   if(NOT AGON_SANITIZE AND NOT AGON_FUZZ)

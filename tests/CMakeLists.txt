@@ -204,13 +204,12 @@ target_link_libraries(md_gan_weighted PRIVATE agon)
 set_target_properties(md_gan_weighted PROPERTIES POSITION_INDEPENDENT_CODE ON)
 add_library(fedadam_plugin MODULE ${examples}/fedadam.cpp)
 target_link_libraries(fedadam_plugin PRIVATE agon)
-set_target_properties(fedadam_plugin PROPERTIES POSITION_INDEPENDENT_CODE ON LINK_DEPENDS ${version_script})
+set_target_properties(fedadam_plugin PROPERTIES POSITION_INDEPENDENT_CODE ON)
 add_dependencies(examples fedadam_plugin)
 # The example of a layer and a term in a plugin.
 add_library(layer_and_term MODULE ${examples}/layer_and_term/squared_relu.cpp ${examples}/layer_and_term/total_variation.cpp)
 target_link_libraries(layer_and_term PRIVATE agon)
 set_target_properties(layer_and_term PROPERTIES POSITION_INDEPENDENT_CODE ON)
-set_target_properties(layer_and_term md_gan_weighted own_kernel PROPERTIES LINK_DEPENDS ${version_script})
 
 # Injects faults into a program's file system calls, through LD_PRELOAD.
 add_library(file_faults MODULE tools/file_faults.cpp)
