@@ -366,8 +366,11 @@ install_references() {
   local folder=build/references python=/usr/bin/python3 package missing=()
   cmp -s tests/constraints.txt $folder/constraints.txt || rm -f $folder/installed
   for package; do grep -qsw -- "$package" $folder/installed || missing+=("$package"); done
+  if is_conda_active; then python=$CONDA_PREFIX/bin/python3; fi
+  # The tests need this Python even without packages from PyPI, because another one in the PATH lacks the system's.
+  [ -x $folder/bin/python3 ] || "$python" -m venv --system-site-packages --without-pip $folder
   [ ${#missing[@]} -gt 0 ] || return 0
-  if is_conda_active; then python=$CONDA_PREFIX/bin/python3; else install_packages venv; fi
+  is_conda_active || install_packages venv
   echo "setup: installing ${missing[*]} into $folder"
   "$python" -m venv --system-site-packages $folder &&
     cp tests/constraints.txt $folder &&
