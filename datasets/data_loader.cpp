@@ -4,6 +4,7 @@
 #include <filesystem>
 
 #include "datasets/convert/convert.h"
+#include "datasets/float_samples.h"
 #include "datasets/image/image.h"
 #include "datasets/partition/shards.h"
 #include "datasets/sites.h"
@@ -249,7 +250,7 @@ void save_image(World& world, const Value& images, const std::string& path, int6
   std::vector<uint8_t> pixels;
   for (const float value : to_host(world.device(), tensor_of(gathered))) {
     if (!std::isfinite(value)) throw Diverged("training diverged: a pixel of {} is NaN or infinite", path);
-    pixels.push_back(static_cast<uint8_t>(std::lround((std::clamp(value, -1.f, 1.f) + 1) * 127.5f)));
+    pixels.push_back(to_pixel(value));
   }
   make_folder(std::filesystem::absolute(path).parent_path());
   write_png(path, make_grid(pixels.data(), gathered.batch(), H, W, C, {.columns = columns}));

@@ -30,11 +30,6 @@ double source_value(const Dataset& data, int64_t channel, float value) {
   return std::lerp(low, high, (value + 1.) / 2);
 }
 
-/// Rounds like Generator::images().
-uint8_t quantize_value(float value) {
-  return static_cast<uint8_t>(std::lround((std::clamp(value, -1.f, 1.f) + 1.f) * 127.5f));
-}
-
 }  // namespace
 
 std::vector<float> denormalize(const Dataset& data) {
@@ -78,7 +73,7 @@ Dataset quantize(const Dataset& data) {
   if (!data.is_float() || (data.is_points() && data.units().empty())) return data;
   if (data.count() == 0) return Dataset::placeholder(data.name(), data.shape(), false);
   const auto pixels = std::make_shared<SampleBuffer>(data.count() * data.values_per_item());
-  std::transform(data.floats(), data.floats() + pixels->size(), pixels->begin(), quantize_value);
+  std::transform(data.floats(), data.floats() + pixels->size(), pixels->begin(), to_pixel);
   DatasetContents contents = description_of(data);
   contents.images = pixels->data();
   contents.storage = pixels;
@@ -115,7 +110,7 @@ Dataset plot_samples(const Dataset& data, std::span<const int32_t> indices) {
       const int64_t begin = indices[i] * data.values_per_item() + channel * area;
       uint8_t* plot = pixels->data() + i * size + c * size / shown;
       if (data.is_float())
-        std::transform(data.floats() + begin, data.floats() + begin + area, plot, quantize_value);
+        std::transform(data.floats() + begin, data.floats() + begin + area, plot, to_pixel);
       else
         std::copy_n(data.images() + begin, area, plot);
     }

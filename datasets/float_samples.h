@@ -1,6 +1,8 @@
 #pragma once
 
+#include <algorithm>
 #include <array>
+#include <cmath>
 #include <cstdint>
 #include <span>
 #include <vector>
@@ -15,6 +17,11 @@ namespace agon {
 /// Maps a value from `window` to [-1, 1], without clipping. A window without width maps everything to 0.
 inline double normalize(double value, const Window& window) {
   return window.high > window.low ? 2 * (value - window.low) / (window.high - window.low) - 1 : 0;
+}
+
+/// Maps a value from [-1, 1] to the nearest 8-bit pixel, and clips one beyond.
+inline uint8_t to_pixel(float value) {
+  return static_cast<uint8_t>(std::lround((std::clamp(value, -1.f, 1.f) + 1) * 127.5f));
 }
 
 /// Returns float samples as they were in the source array: [count, sample_shape...], in its units.

@@ -10,7 +10,7 @@ namespace agon {
 class Algorithm : public Program {
  public:
   /// Keeps `context`, which must outlive the algorithm.
-  explicit Algorithm(TrainContext& context);
+  explicit Algorithm(TrainContext& context) : Program(context) {}
 
   /// Returns the generators to evaluate, sample and save: the server's (MD-GAN's, FL-GAN's average) or one per worker.
   /// If generator.ema_decay is set, their moving average takes their place.

@@ -8,7 +8,6 @@
 #include "algorithms/core/options.h"
 #include "algorithms/core/registry.h"
 #include "algorithms/core/shard_setup.h"
-#include "datasets/convert/convert.h"
 #include "datasets/sites.h"
 #include "engine/comm/transport.h"
 #include "engine/distributed/collectives.h"
@@ -78,8 +77,6 @@ TrainContext::TrainContext(const Settings& settings, const DataShape& data,
   world_ = std::make_unique<World>(device_, workload_.seed, processes,
                                    placement_of(settings, workload_.workers, processes->size()), workload_.links);
   world_->loop().precision = workload_.precision;
-  const bool reads_sites_itself = !(config().data.sites + read_options(settings_).site_column).empty();
-  is_served_ = has_sites() && !reads_sites_itself && (world_->is_distributed() || !device_->holds_data());
 }
 
 TrainContext::TrainContext(const Settings& settings, const DataSource& data,
@@ -91,14 +88,16 @@ TrainContext::TrainContext(const Settings& settings, const DataSource& data,
                         config().world.all_reduce == "ordered" ? AllReduceOrder::kOrdered : AllReduceOrder::kAuto);
   shards_ = make_shards(*this, data);
   init_screening(settings_, data, *world_);
-  is_served_ |= data.sites && world_->is_distributed() && data.sites->local_dataset().count() == 0;
-  if (algorithm_of(settings_).make.uses_gan()) gan();
+  const bool has_no_samples = data.sites && data.sites->local_dataset().count() == 0;
+  is_served_ = has_sites() && world_->is_distributed() && (!reads_sites(settings_) || has_no_samples);
+  if (uses_gan(settings_)) build_gan();
 }
 
 TrainContext::TrainContext(const Settings& settings, const DataShape& data)
     : TrainContext(settings, data, local_communicator(), std::make_shared<CountingDevice>()) {
   shards_ = make_shards(*this, data);
-  if (algorithm_of(settings_).make.uses_gan()) gan();
+  is_served_ = has_sites() && !reads_sites(settings_);
+  if (uses_gan(settings_)) build_gan();
 }
 
 const Schema& TrainContext::schema() const { return *data_; }

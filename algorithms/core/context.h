@@ -90,6 +90,8 @@ class TrainContext {
   /// Builds the World and the state registry, but no shards.
   TrainContext(const Settings& settings, const DataShape& data, const std::shared_ptr<Communicator>& processes,
                std::shared_ptr<Device> device);
+  /// Builds the result of gan(), and gives the shards the columns that its networks read.
+  void build_gan();
 
   Settings settings_;
   std::shared_ptr<Device> device_;
@@ -99,7 +101,7 @@ class TrainContext {
   RunSchedule schedule_;
   std::unique_ptr<World> world_;
   std::unique_ptr<Shards> shards_;
-  mutable std::shared_ptr<GanConfig> gan_;  // null for a Program that is no Algorithm
+  std::shared_ptr<GanConfig> gan_;  // null for a Program that is no Algorithm
   std::shared_ptr<ProgramNetworks> networks_;
 };
 

@@ -5,6 +5,7 @@
 #include <numeric>
 
 #include "algorithms/core/options.h"
+#include "datasets/convert/convert.h"
 #include "datasets/partition/shards.h"
 #include "datasets/sites.h"
 #include "engine/text.h"
@@ -45,6 +46,10 @@ std::vector<double> class_frequencies(const DataShape& data) {
   if (total == 0) return {};
   for (double& count : counts) count = parse_double(fmt::format("{:.2g}", count / total));
   return counts;
+}
+
+bool reads_sites(const Settings& settings) {
+  return !(config_of(settings).data.sites + read_options(settings).site_column).empty();
 }
 
 Workload workload_of(const Settings& settings) {

@@ -31,6 +31,9 @@ std::vector<std::vector<int64_t>> worker_class_counts(const Settings& settings, 
 /// to two digits, because they are published in the generator's file.
 std::vector<double> class_frequencies(const DataShape& data);
 
+/// Returns whether the settings name the sites' data, so that this machine simulates the sites.
+bool reads_sites(const Settings& settings);
+
 /// Returns the sizes of a run, without those of its shards.
 Workload workload_of(const Settings& settings);
 

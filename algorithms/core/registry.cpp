@@ -47,4 +47,6 @@ const AlgorithmKind& algorithm_of(const Settings& settings) {
   return algorithm_kind(config_of(settings).algorithm.name);
 }
 
+bool uses_gan(const Settings& settings) { return algorithm_of(settings).make.uses_gan(); }
+
 }  // namespace agon

@@ -20,6 +20,8 @@ const AlgorithmKind& algorithm_kind(const std::string& name);
 /// Returns the algorithm that algorithm.name selects. Throws like algorithm_kind().
 const AlgorithmKind& algorithm_of(const Settings& settings);
 
+/// Returns whether algorithm.name is an Algorithm, whose settings describe its networks, and not another Program.
+bool uses_gan(const Settings& settings);
 /// Creates the algorithm named by algorithm.name. Throws Error(kUsage) for an unknown name or unsupported settings.
 std::unique_ptr<Program> make_algorithm(TrainContext& context);
 

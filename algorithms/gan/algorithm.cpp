@@ -92,8 +92,6 @@ class GanNetworks final : public ProgramNetworks {
 ProgramFactory::ProgramFactory(std::unique_ptr<Algorithm> (*function)(TrainContext&))
     : function_(function), uses_gan_(true) {}
 
-Algorithm::Algorithm(TrainContext& context) : Program(context) { context.gan(); }
-
 std::shared_ptr<ProgramNetworks> Algorithm::describe_networks() {
   return std::make_shared<GanNetworks>(context(), eval_generators());
 }

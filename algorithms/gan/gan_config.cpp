@@ -321,22 +321,23 @@ FlopEstimate estimate_flops(const Settings& settings, const DataShape& data) {
   return flops;
 }
 
+void TrainContext::build_gan() {
+  gan_ = std::make_shared<GanConfig>(make_gan_config(settings_, *data_));
+  static_cast<Workload&>(*gan_) = workload_;
+  shards_->split_off_conditions(gan_->generator.condition_channels);
+  shards_->add_column(Column::kMasks, gan_->generator);
+  shards_->add_normalized_attributes(gan_->generator);
+}
+
 const GanConfig& TrainContext::gan() const {
-  if (gan_) return *gan_;
-  if (!algorithm_of(settings_).make.uses_gan())
+  if (!gan_)
     fail(ErrorCode::kUsage,
          "a Program has no settings for networks; derive it from Algorithm to use Gan, or else read workload()");
-  const auto gan = std::make_shared<GanConfig>(make_gan_config(settings_, *data_));
-  static_cast<Workload&>(*gan) = workload_;
-  shards_->split_off_conditions(gan->generator.condition_channels);
-  shards_->add_column(Column::kMasks, gan->generator);
-  shards_->add_normalized_attributes(gan->generator);
-  gan_ = gan;
   return *gan_;
 }
 
 void TrainContext::set_label_weights(std::vector<double> weights) {
-  gan();
+  gan();  // Throws without one.
   gan_->generator.label_weights = std::move(weights);
 }
 

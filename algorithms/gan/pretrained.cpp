@@ -174,7 +174,7 @@ StateDict read_weights(const Settings& settings, const Network& network, Warning
 }  // namespace
 
 void check_weight_files(const Settings& settings) {
-  if (!algorithm_of(settings).make.uses_gan()) return;
+  if (!uses_gan(settings)) return;
   for (const char* name : kInitializedNetworks)
     if (!config_of(settings).model(name).init_from.empty()) open_weights(settings, name);
 }

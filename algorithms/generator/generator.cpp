@@ -7,6 +7,7 @@
 
 #include "algorithms/generator/teacher.h"
 #include "datasets/dataset.h"
+#include "datasets/float_samples.h"
 #include "datasets/masks.h"
 #include "engine/diverged.h"
 #include "engine/io/checksum.h"
@@ -22,10 +23,6 @@ std::vector<uint32_t> sample_indices(int64_t first, int64_t count) {
   std::vector<uint32_t> indices(count);
   std::iota(indices.begin(), indices.end(), static_cast<uint32_t>(first));
   return indices;
-}
-
-uint8_t to_pixel(float value) {
-  return static_cast<uint8_t>(std::clamp(std::lround((value + 1.f) * 127.5f), 0L, 255L));
 }
 
 /// Returns the `batch` labels for calibration pass number `pass` of `passes`. Batch norm statistics depend on the mix

@@ -48,16 +48,6 @@ SafetensorsFile open_safetensors_or_advise(const std::string& path) {
   }
 }
 
-/// Overwrites `values` with rank 0's, in chunks because the size of a message is limited. Collective.
-void broadcast_floats(Communicator& processes, std::span<float> values) {
-  constexpr size_t kChunk = 1 << 22;
-  for (size_t begin = 0; begin < values.size(); begin += kChunk) {
-    char* const bytes = reinterpret_cast<char*>(values.data() + begin);
-    const size_t size = std::min(kChunk, values.size() - begin) * sizeof(float);
-    processes.broadcast(std::string(bytes, size)).copy(bytes, size);
-  }
-}
-
 /// Copies `values`, the parameters followed by the state (buffers), into every replica of `model`. Where a value is
 /// NaN, the replica keeps its initial value.
 void copy_to_replicas(std::span<const float> values, BatchedModel& model) {
@@ -112,7 +102,8 @@ void PretrainedWeights::apply() {
       if (context_.networks().is_named(*model, name)) models.push_back(model);
     LoadedWeights& loaded = loaded_[network.name()];
     loaded.values.resize(network.parameters() + network.state());
-    if (!std::ranges::all_of(models, &BatchedModel::on_server)) broadcast_floats(processes, loaded.values);
+    if (!std::ranges::all_of(models, &BatchedModel::on_server))
+      processes.broadcast(loaded.values.data(), loaded.values.size() * sizeof(float));
     for (BatchedModel* model : models) copy_to_replicas(loaded.values, *model);
     if (!context_.world().is_server()) continue;
     log_info("{}: {}", network.name(), loaded.summary);

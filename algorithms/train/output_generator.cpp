@@ -34,8 +34,14 @@ SamplingSpec OutputGenerator::spec() const {
   return spec;
 }
 
-GeneratorWeights OutputGenerator::fetch(int64_t index) {
-  GeneratorWeights weights = program_.generator_weights(index);
+GeneratorWeights OutputGenerator::fetch(int64_t index) { return calibrated(program_.generator_weights(index)); }
+
+std::vector<MixtureComponent> OutputGenerator::gather_with_first(const GeneratorWeights& first) {
+  if (program_.mixtures().empty()) return {{calibrated(first)}};
+  return gather();
+}
+
+GeneratorWeights OutputGenerator::calibrated(GeneratorWeights weights) {
   if (!context_.world().is_server()) return weights;
   // Rebuild the inference model if the label weights or the annotations have changed since it was created.
   if (const GeneratorSpec& now = *context_.networks().generator();

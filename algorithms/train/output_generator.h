@@ -28,6 +28,8 @@ class OutputGenerator {
   /// Returns the components of the output on rank 0. Collective: every rank must call it. If the algorithm has
   /// mixtures, rank 0 also passes the generator of each worker to `visit`.
   std::vector<MixtureComponent> gather(const std::function<void(int64_t worker, Generator&)>& visit = {});
+  /// Works like gather(), for a caller that already has the `first` of Program::generator_weights().
+  std::vector<MixtureComponent> gather_with_first(const GeneratorWeights& first);
 
   /// Sends rank 0's `components`, the results of the add-ons and the inherited warnings to the other ranks, which may
   /// then call load(). If the generator is kept at the sites, each gets its own instead. Collective: every rank must
@@ -54,6 +56,8 @@ class OutputGenerator {
   void set_inherited_warnings(const WarningKinds& kinds) { inherited_warnings_ = kinds; }
 
  private:
+  /// Returns `weights` with the statistics for inference on rank 0, and unchanged elsewhere.
+  GeneratorWeights calibrated(GeneratorWeights weights);
   /// Returns the generator of this process's first worker, or nothing without one. Collective, for the server's models.
   std::vector<MixtureComponent> own_generator() const;
   /// Implements broadcast() for the `components`.

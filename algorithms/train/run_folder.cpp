@@ -376,7 +376,7 @@ std::string RunFolder::save(const Summary& summary, const TrainedModels& models)
 void RunFolder::on_checkpoint(const Summary& summary, const TrainedModels& models) {
   const Folder checkpoints(checkpoint_folder(path_));
   if (const std::string first = save(summary, models); !first.empty())
-    keep_snapshot(first, snapshot_of(checkpoints / fmt::format("iteration-{:09}.safetensors", summary.iterations)));
+    keep_snapshot(first, snapshot_of(checkpoint_path(checkpoint_folder(path_), summary.iterations)));
   prune_snapshots(checkpoints);
 }
 void RunFolder::on_reschedule(const Settings& settings) {

@@ -5,6 +5,7 @@
 
 #include "algorithms/core/options.h"
 #include "algorithms/train/plan.h"
+#include "datasets/float_samples.h"
 #include "datasets/sites.h"
 #include "engine/distributed/replicas.h"
 #include "engine/diverged.h"
@@ -82,8 +83,7 @@ void RunOutputs::write_own_samples(const Program::HostSamples& samples) const {
     return;
   }
   std::vector<uint8_t> pixels;
-  for (const float value : values)
-    pixels.push_back(static_cast<uint8_t>(std::lround((std::clamp(value, -1.f, 1.f) + 1) * 127.5f)));
+  for (const float value : values) pixels.push_back(to_pixel(value));
   // This many columns make the grid about square.
   const double columns = std::ceil(std::sqrt(static_cast<double>(count * shape.height) / shape.width));
   for (const auto& observer : observers_)
@@ -101,7 +101,7 @@ RunResult RunOutputs::gather() {
   if (can_fetch_generator()) {
     all = program_.generator_weights(0);
     check_finite(are_finite(all.weights), "a generator weight");
-    result.generator = generator_->output.gather();
+    result.generator = generator_->output.gather_with_first(all);
   }
   for (const auto& [name, network, weights, is_own] : result.results) {
     check_finite(weights.is_finite(), "a weight of the " + name);

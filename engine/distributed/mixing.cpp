@@ -49,11 +49,13 @@ Mixing Mixing::permutation(const std::vector<int64_t>& source) {
   return Mixing(*selection(source));
 }
 
+bool Mixing::is_valid_weight(double weight) { return weight >= 0 && std::isfinite(weight); }
+
 Mixing Mixing::average(int64_t workers, const std::vector<double>& weights, const std::vector<bool>& receives) {
   for (const auto length : {std::ssize(weights), std::ssize(receives)})
     if (length > 0 && length != workers)
       fail(ErrorCode::kUsage, "Mixing::average() expected one entry for each of {} workers, got {}", workers, length);
-  if (!std::ranges::all_of(weights, [](double weight) { return weight >= 0 && std::isfinite(weight); }))
+  if (!std::ranges::all_of(weights, is_valid_weight))
     fail(ErrorCode::kUsage, "average() expected finite weights of at least 0, got [{}]", fmt::join(weights, ", "));
   const auto weight = [&](int64_t j) { return weights.empty() ? 1.0 : weights[j]; };
   double total = 0;

@@ -22,10 +22,12 @@ class Mixing {
   static Mixing matrix(const std::vector<std::vector<double>>& rows);
   /// Returns the matrix in which worker i gets the model of source[i]. Throws Error(kUsage) for an index out of range.
   static Mixing permutation(const std::vector<int64_t>& source);
+  /// Returns whether average() accepts `weight`: it is finite and not negative.
+  static bool is_valid_weight(double weight);
   /// Returns the FedAvg matrix, in which every worker gets the weighted mean of all models.
   ///   weights [workers], normalized here; empty for equal weights. A worker with weight 0 still receives the mean.
   ///   receives [workers], false for a worker that keeps its own model; empty for all true.
-  /// Throws Error(kUsage) if a list has the wrong length or the weights do not have a positive sum.
+  /// Throws Error(kUsage) if a list has the wrong length, a weight is invalid, or all are 0.
   static Mixing average(int64_t workers, const std::vector<double>& weights = {},
                         const std::vector<bool>& receives = {});
   /// Returns the matrix in which worker i sends its model to target[i], unless that is i, and every worker averages

@@ -137,7 +137,7 @@ ops::Mix::Rows with_identity_rows(const Mixing& matrix) {
 
 /// Returns `weights`, or equal ones if a dry run has derived invalid weights from the values that it makes up.
 std::vector<double> usable_weights(const TrainingLoop& loop, const std::vector<double>& weights) {
-  const bool are_valid = std::ranges::all_of(weights, [](double one) { return one >= 0 && std::isfinite(one); }) &&
+  const bool are_valid = std::ranges::all_of(weights, Mixing::is_valid_weight) &&
                          std::ranges::any_of(weights, [](double one) { return one > 0; });
   return are_valid || !loop.may_be_steered ? weights : std::vector(weights.size(), 1.0);
 }

@@ -60,7 +60,7 @@ void check_own_networks(SettingsArguments arguments) {
 void check_algorithm(const std::string& name, std::vector<std::string> assignments) {
   assignments.insert(assignments.begin(), "algorithm.name=" + name);
   const Settings settings = resolve_settings("", "agon check", assignments);  // Fails early on an unknown key.
-  if (!algorithm_of(settings).make.uses_gan())
+  if (!uses_gan(settings))
     return check_own_networks(
         {.source = name, .assignments = assignments, .data = settings.text("data.path").empty() ? "strokes" : ""});
   run_checks(name, conformance_checks(), [&](const ConformanceCheck& test) { return test.check(assignments); });

@@ -536,9 +536,9 @@ def scores_table(figure):
     costs = [(name, key, unit) for name, key, unit in COSTS if all(key in run for seeds in figure.runs.values() for run in seeds.values())]
     over = "one seed" if figure.seeds() == "1" else f"mean ± std over {figure.seeds()} seeds"
     columns = [SCORES[s][0] for s in scores] + [name for name, _, _ in costs] + list(next(iter(figure.costs.values()), {}))
-    rows = []
+    rows, finals = [], figure.analysis()["final"]
     for point in figure.runs:
-        final = figure.analysis()["final"][point]
+        final = finals[point]
         cells = [number(value["mean"] if value["seeds"] else math.nan, 4) + (f" ± {number(value['deviation'], 2)}" if value["seeds"] > 1 else "")
                  for value in map(final.get, scores)]
         means = [final[key]["mean"] / unit for _, key, unit in costs]

@@ -294,7 +294,7 @@ class SiteSession {
                              {"settings_hash", settings_hash(offer_->settings)},
                              {"settings", parse_toml(run.settings.to_toml(), "the run's settings")}});
       cost_ = estimate_site_cost(run, site_.metadata, /*whole_run=*/false);
-      if (is_traced(run.settings)) {
+      if (!uses_gan(run.settings)) {
         log_.write("outgoing", {{"tensors", cost_->outgoing}});
         say("this site will send:\n  {}", fmt::join(cost_->outgoing, "\n  "));
       }
@@ -318,7 +318,7 @@ class SiteSession {
     write_site_note(folder, site_);
     write_site_reading(folder, arguments_.data, arguments_.reading);
     Trainer trainer(run.settings, run.data, response.processes);
-    if (is_traced(run.settings)) trainer.context().world().loop().allowed_outgoing = cost_->outgoing;
+    if (!uses_gan(run.settings)) trainer.context().world().loop().allowed_outgoing = cost_->outgoing;
     trainer.set_checkpoint_folder(folder);
     if (joins_in_progress(response))
       trainer.rejoin_at(response.iteration);

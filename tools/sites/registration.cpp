@@ -196,7 +196,7 @@ RunManifest make_manifest(const std::vector<DatasetMetadata>& sites, const Setti
           .resumes = resumes,
           .pretrained_generator = !config_of(resolved).generator.init_from.empty(),
           .pretrained_discriminator = !config_of(resolved).discriminator.init_from.empty(),
-          .program = is_traced(resolved) ? trace_program(resolved, shape_of(data)).digest : "",
+          .program = uses_gan(resolved) ? "" : trace_program(resolved, shape_of(data)).digest,
           .server_settings = resolved.to_toml()};
 }
 
@@ -303,7 +303,7 @@ RunSetup make_run_setup(const RunManifest& manifest, const Site& own, int rank, 
                sites_data_source(std::move(sites), nullptr), manifest.resumes};
   check_own_placement(run, own.metadata, rank);
   if (needs_auto_config(run.settings)) fail_manifest_mismatch(own.metadata, "resolved settings", "\"auto\"");
-  if (is_traced(run.settings)) {
+  if (!uses_gan(run.settings)) {
     ProgramTrace trace = trace_program(run.settings, shape_of(run.data));
     if (trace.digest != manifest.program)
       fail(ErrorCode::kUsage,

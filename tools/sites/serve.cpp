@@ -14,6 +14,7 @@
 #include <tuple>
 
 #include "algorithms/core/options.h"
+#include "algorithms/core/registry.h"
 #include "algorithms/gan/make_gan_config.h"
 #include "algorithms/gan/pretrained.h"
 #include "algorithms/settings/complete_settings.h"
@@ -410,7 +411,7 @@ std::optional<DataSource> open_server_data(const ServeArguments& arguments, cons
   if (!eval_data && !arguments.reading.empty())
     fail(ErrorCode::kUsage,
          "flags such as --size and --window apply to --data, which this server lacks; pass them to agon join");
-  if (eval_data && !is_traced(settings)) {
+  if (eval_data && uses_gan(settings)) {
     const DataShape shape = shape_of(*eval_data);
     make_gan_config(auto_config(with_class_count(settings, shape.classes), shape), shape);
   }

@@ -127,8 +127,6 @@ KeyScope key_scope(const std::string& key) {
   return has_own_keys && is_plain_algorithm_key(key) ? KeyScope::kShared : KeyScope::kUnlisted;
 }
 
-bool is_traced(const Settings& settings) { return !algorithm_of(settings).make.uses_gan(); }
-
 void check_can_share(const Settings& settings) {
   check_allowed_at_sites(settings);
   for (const Settings::Option& option : settings.options())

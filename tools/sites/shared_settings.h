@@ -32,7 +32,4 @@ std::string settings_hash(const Settings& settings);
 /// that is not shared, and for a value that is invalid or that a site must not follow.
 Settings settings_from_server(const std::string& toml, const std::string& origin);
 
-/// Returns whether sites learn what the run computes and sends by trace_program(). The settings of an Algorithm say it.
-bool is_traced(const Settings& settings);
-
 }  // namespace agon::app

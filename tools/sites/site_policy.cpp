@@ -132,7 +132,7 @@ SiteCost estimate_site_cost(const RunSetup& run, const DatasetMetadata& own, boo
       if (bytes["sent_bytes"] > 0) cost.outgoing.insert(kind);
     }
   }
-  if (is_traced(run.settings)) cost.outgoing = run.outgoing;
+  if (!uses_gan(run.settings)) cost.outgoing = run.outgoing;
   return cost;
 }
 

@@ -44,7 +44,7 @@ void check_config_complete(const Settings& settings, const std::string& text, co
     for (const auto& [name, value] : keys.items()) {
       const std::string key = section + "." + name;
       // Programs could not be scored at first, so their stored runs lack these keys.
-      const bool is_new_to_programs = !settings.has("gan.loss") && (section == "eval" || key == "run.evaluate_every");
+      const bool is_new_to_programs = !uses_gan(settings) && (section == "eval" || key == "run.evaluate_every");
       if (assigns(overrides, key) || is_added_key(key) || is_new_to_programs) continue;
       if (!recorded.value(section, nlohmann::json::object()).contains(name)) missing.push_back(key);
     }

@@ -1,5 +1,6 @@
 // agon sweep: trains a grid of settings and seeds sequentially, and aggregates the results.
 #include "tools/reports/commands/sweep.h"
+#include "algorithms/core/data_shape.h"
 #include "algorithms/core/options.h"
 #include "algorithms/core/rights.h"
 #include "algorithms/settings/complete_settings.h"
@@ -146,8 +147,7 @@ std::optional<json> finished_summary(const std::string& folder, const Settings& 
     fail(ErrorCode::kUsage, "{} is not empty and is not a run folder; choose another --out", folder);
   const Settings recorded = settings_of_run(folder);
   Settings expected = settings;  // With data.sites, the data determines the number of workers.
-  const bool has_sites = !(config_of(expected).data.sites + read_options(expected).site_column).empty();
-  if (has_sites) expected.set_integer("world.workers", config_of(recorded).world.workers);
+  if (reads_sites(expected)) expected.set_integer("world.workers", config_of(recorded).world.workers);
   if (recorded.to_toml() != expected.to_toml())
     fail(ErrorCode::kUsage,
          "{} contains a run with different settings than the sweep specifies{}; repeat the --data and --set that it "
@@ -197,24 +197,11 @@ void check_same_code(std::span<const SweptRun> runs) {
        folders.size() == 1 ? "1 run was" : fmt::format("{} runs were", folders.size()), fmt::join(folders, " "));
 }
 
-/// Takes the results of `runs` from whichever build has made them, if none is left to train.
-void accept_other_code_if_finished(std::span<SweptRun> runs) {
-  const auto has_ended = [](const SweptRun& swept) {
-    return swept.has_other_code ? folder_state(swept.folder) == FolderState::kFinished : !swept.is_pending();
-  };
-  if (!std::ranges::all_of(runs, has_ended)) return;
-  for (SweptRun& swept : runs)
-    if (std::exchange(swept.has_other_code, false)) swept.summary = finished_summary(swept.folder, swept.settings);
-}
-
-/// Loads the summary or failure that an earlier invocation left in the run's folder, unless other code has made it.
+/// Loads the summary or failure that an earlier invocation left in the run's folder. Skips a failure of other code.
 void load_previous_result(SweptRun& swept, bool retry) try {
   swept.summary = finished_summary(swept.folder, swept.settings);
   swept.has_other_code = has_other_code(swept);
-  if (swept.has_other_code)
-    swept.summary.reset();
-  else if (!swept.summary && !retry)
-    swept.failure = failure_of(swept.folder);
+  if (!swept.summary && !retry && !swept.has_other_code) swept.failure = failure_of(swept.folder);
 } catch (const Error&) {
   swept.summary.reset();
   if (swept.selected) throw;
@@ -460,8 +447,12 @@ void sweep(SweepArguments arguments) {
   for (const SweepRun& run : sweep.runs)
     with_run_context(sweep, run, [&] { runs.push_back(prepare_swept_run(run, arguments, sets)); });
   check_keys_apply(runs);
-  if (!arguments.rescore.empty()) accept_other_code_if_finished(runs);
-  check_same_code(runs);
+  const bool only_rescores = !arguments.rescore.empty() && std::ranges::none_of(runs, &SweptRun::is_pending);
+  if (!only_rescores) {  // Results of two builds must not mix.
+    check_same_code(runs);
+    for (SweptRun& swept : runs)
+      if (swept.has_other_code) swept.summary.reset();
+  }
   SharedData data;
   for (const SweptRun& swept : runs)
     if (swept.is_pending())
