@@ -27,6 +27,7 @@ add_executable(agon_bench
                bench/compare.cpp
                bench/data_rows.cpp
                bench/elementwise_rows.cpp
+               bench/forecast.cpp
                bench/iteration.cpp
                bench/layer_rows.cpp
                bench/main.cpp

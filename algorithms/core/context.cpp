@@ -93,8 +93,9 @@ TrainContext::TrainContext(const Settings& settings, const DataSource& data,
   if (uses_gan(settings_)) build_gan();
 }
 
-TrainContext::TrainContext(const Settings& settings, const DataShape& data)
-    : TrainContext(settings, data, local_communicator(), std::make_shared<CountingDevice>()) {
+TrainContext::TrainContext(const Settings& settings, const DataShape& data, std::shared_ptr<Device> device)
+    : TrainContext(settings, data, local_communicator(),
+                   device ? std::move(device) : std::make_shared<CountingDevice>()) {
   shards_ = make_shards(*this, data);
   is_served_ = has_sites() && !reads_sites(settings_);
   if (uses_gan(settings_)) build_gan();

@@ -29,9 +29,9 @@ class TrainContext {
   TrainContext(const Settings& settings, const DataSource& data,
                const std::shared_ptr<Communicator>& processes = local_communicator(),
                std::shared_ptr<Device> device = nullptr);
-  /// Sets up a dry run: all participants in this process, on the counting device, without samples. Throws Error(kUsage)
-  /// for invalid settings.
-  TrainContext(const Settings& settings, const DataShape& data);
+  /// Sets up a dry run: all participants in this process, without samples, on a `device` that holds no data (null: the
+  /// counting device). Throws Error(kUsage) for invalid settings.
+  TrainContext(const Settings& settings, const DataShape& data, std::shared_ptr<Device> device = nullptr);
 
   /// Returns the settings.
   const Settings& settings() const { return settings_; }

@@ -334,7 +334,8 @@ json planned_traffic_json(const DryRun& run, const DataShape& data) {
 
 json plan_memory(const Settings& settings, const DataShape& data, const DeviceProperties& device) {
   Settings trial = first_iterations(settings);  // long enough for a lazy penalty and the feature discriminators
-  trial.set_integer("run.iterations", std::clamp<int64_t>(config_of(settings).discriminator.penalty_every, 4, 64));
+  if (uses_gan(settings))
+    trial.set_integer("run.iterations", std::clamp<int64_t>(config_of(settings).discriminator.penalty_every, 4, 64));
   DryRun run(trial, data);
   auto& counting = static_cast<CountingDevice&>(*run.context.device());
   counting.imitate(device);

@@ -17,6 +17,10 @@
 #include "kernels/device.h"
 #include "tools/bench/shapes.h"
 
+namespace agon {
+class Settings;
+}
+
 namespace agon::bench {
 
 /// Describes the minimum cost of one execution of a row.
@@ -246,10 +250,11 @@ using IterationRunner =
 /// matrix products and convolutions are also timed with oneDNN.
 std::vector<OpTiming> time_operations(const Bench& bench, const IterationRunner& iterate, bool by_layer);
 
-/// Holds the arguments of `agon-bench iteration`.
+/// Holds the arguments of `agon-bench iteration` and `agon-bench forecast`.
 struct IterationOptions {
   std::string source;  ///< Preset or settings file.
   std::string device = "auto";
+  std::string gpu = "A100";              ///< One of gpu_names(), for the forecast.
   std::vector<std::string> assignments;  ///< key=value overrides.
   int threads = 0;                       ///< CPU threads; 0 uses all cores.
   int iterations = 0;                    ///< Timed iterations; 0 runs for about three seconds.
@@ -260,6 +265,15 @@ struct IterationOptions {
 
 /// Times training iterations on random data. Prints the time beside the roofline, and the memory beside the plan.
 void run_iterations(const IterationOptions& run, RowOptions options);
+
+/// Returns the GPUs whose rates the forecast knows.
+std::vector<std::string> gpu_names();
+/// Prints the nodes, FLOPs, bytes and forecast time of a mean iteration on a GPU by operation, and its planned memory.
+void run_forecast(const IterationOptions& run);
+
+/// Lets the feature discriminators train from the first iteration, unless they never do, so that all iterations do the
+/// same work.
+void start_feature_discriminators(Settings& settings);
 
 /// Prints the rows that differ by more than 5% between two result files. Returns the number that are broken, missing,
 /// or slower beyond the spread of their repetitions. Throws Error(kData) for an invalid file.

@@ -179,15 +179,6 @@ void lengthen_run(Settings& settings, int64_t timed) {
   if (config_of(settings).run.iterations.value < needed) settings.set(fmt::format("run.iterations={}", needed));
 }
 
-/// Lets the feature discriminators train from the first iteration, unless they never do, so that all timed iterations
-/// do the same work.
-void start_feature_discriminators(Settings& settings) {
-  const double start = config_of(settings).discriminator.backbone_start;
-  if (start == 0 || start == 1) return;
-  log_info("timing the iterations after discriminator.backbone_start; set it to 1 to time those before");
-  settings.set("discriminator.backbone_start=0");
-}
-
 /// Warms up and then times `iterations` training iterations on random data; 0 runs for about three seconds.
 IterationTiming measure_training(Settings settings, int iterations) {
   const int64_t resident = memory_of_process("VmRSS");
@@ -280,6 +271,13 @@ nlohmann::json iteration_timing_json(const std::string& name, const IterationTim
 }
 
 }  // namespace
+
+void start_feature_discriminators(Settings& settings) {
+  const double start = config_of(settings).discriminator.backbone_start;
+  if (start == 0 || start == 1) return;
+  log_info("timing the iterations after discriminator.backbone_start; set it to 1 to time those before");
+  settings.set("discriminator.backbone_start=0");
+}
 
 // NOLINTNEXTLINE(performance-unnecessary-value-param): the copy gets the number of threads
 void run_iterations(const IterationOptions& run, RowOptions options) {

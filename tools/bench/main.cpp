@@ -126,8 +126,9 @@ void initialize(char* program, std::vector<std::string> flags, const Communicato
   if (count > 1) fail(ErrorCode::kUsage, "unexpected argument {}; see agon-bench --help", words[1]);
 }
 
-CLI::App* add_iteration_command(CLI::App& app, IterationOptions& iteration) {
-  CLI::App* command = app.add_subcommand("iteration", "Time complete training iterations on random data");
+/// Adds a command that takes the settings of a run.
+CLI::App* add_run_command(CLI::App& app, const char* name, const char* description, IterationOptions& iteration) {
+  CLI::App* command = app.add_subcommand(name, description);
   command->fallthrough(false)->allow_extras(false)->footer("");
   command->add_option("PRESET|FILE.toml", iteration.source, "Preset or settings file")->required();
   command->add_option("--set", iteration.assignments, "Override a key (repeatable)")->allow_extra_args(false);
@@ -136,11 +137,24 @@ CLI::App* add_iteration_command(CLI::App& app, IterationOptions& iteration) {
       ->add_option_function<std::vector<std::string>>("--plugin", open,
                                                       "Load algorithms, layers or terms of your own (repeatable)")
       ->allow_extra_args(false);
+  command->add_flag("--json", iteration.json, "Print the result as JSON on the last line of stdout");
+  return command;
+}
+
+CLI::App* add_forecast_command(CLI::App& app, IterationOptions& iteration) {
+  CLI::App* command = add_run_command(
+      app, "forecast", "Count an iteration's work on a GPU, and forecast its time, without one", iteration);
+  command->add_option("--gpu", iteration.gpu, "GPU model (default: A100)")
+      ->transform(CLI::IsMember(gpu_names(), CLI::ignore_case));
+  return command;
+}
+
+CLI::App* add_iteration_command(CLI::App& app, IterationOptions& iteration) {
+  CLI::App* command = add_run_command(app, "iteration", "Time complete training iterations on random data", iteration);
   command->add_option("--device", iteration.device, "Device: auto (default), cpu, cuda or cuda:K");
   command->add_option("--threads", iteration.threads, "Number of CPU threads (default: all cores)");
   command->add_option("--iterations", iteration.iterations,
                       "Number of timed iterations (default: about three seconds)");
-  command->add_flag("--json", iteration.json, "Print the result as JSON on the last line of stdout");
   command->add_flag("--parts", iteration.parts, "Also time each operation in isolation, on the CPU beside oneDNN");
   command->add_flag("--layers", iteration.layers, "Also time each layer, beside its roofline")->excludes("--parts");
   return command;
@@ -234,6 +248,7 @@ int run(int argc, char** argv, RowOptions& options) {
       ->check(CLI::Range(int64_t{1}, int64_t{1} << 50));
   IterationOptions iteration;
   const CLI::App* iteration_command = add_iteration_command(app, iteration);
+  const CLI::App* forecast_command = add_forecast_command(app, iteration);
   std::vector<int> ranks;
   std::vector<size_t> sizes;
   const CLI::App* collectives = add_collectives_command(app, ranks, sizes);
@@ -252,6 +267,10 @@ int run(int argc, char** argv, RowOptions& options) {
   if (!compared_files.empty()) {
     const int regressions = compare(/*before=*/compared_files[0], /*after=*/compared_files[1]);
     return regressions > 0 ? 1 : 0;
+  }
+  if (forecast_command->parsed()) {
+    run_forecast(iteration);
+    return 0;
   }
   if (iteration_command->parsed()) {
     run_iterations(iteration, options);

@@ -82,8 +82,12 @@ class CycleGan : public Program {
   const Metric cycle_loss = world.add_metric("cycle");
 };
 
-int main(int argc, char** argv) {
-  const auto keys = keys_of<Options>(
-      {{"run.iterations", "4000"}, {"world.workers", "1"}, {"algorithm.batch_size", "1"}, {"data.size", "\"64\""}});
-  return run_program<CycleGan>(argc, argv, {"cyclegan", "Train a GAN that translates between two classes.", keys});
-}
+const AlgorithmKind kProgram{
+    "cyclegan", "Train a GAN that translates between two classes.",
+    keys_of<Options>(
+        {{"run.iterations", "4000"}, {"world.workers", "1"}, {"algorithm.batch_size", "1"}, {"data.size", "\"64\""}}),
+    make<CycleGan>};
+
+const AlgorithmRegistration registration{kProgram};  // This line lets the same file be a plugin.
+
+int main(int argc, char** argv) { return run_program<CycleGan>(argc, argv, kProgram); }

@@ -74,9 +74,11 @@ class Pix2pix : public Program {
   const Metric l1 = world.add_metric("l1");
 };
 
-int main(int argc, char** argv) {
-  const auto keys =
-      keys_of<Options>({{"run.iterations", "4000"}, {"world.workers", "4"}, {"algorithm.batch_size", "3"}});
-  return run_program<Pix2pix>(argc, argv,
-                              {"pix2pix", "Train a GAN that turns masks or other conditions into images.", keys});
-}
+const AlgorithmKind kProgram{
+    "pix2pix", "Train a GAN that turns masks or other conditions into images.",
+    keys_of<Options>({{"run.iterations", "4000"}, {"world.workers", "4"}, {"algorithm.batch_size", "3"}}),
+    make<Pix2pix>};
+
+const AlgorithmRegistration registration{kProgram};  // This line lets the same file be a plugin.
+
+int main(int argc, char** argv) { return run_program<Pix2pix>(argc, argv, kProgram); }

@@ -210,8 +210,11 @@ class StyleGan2 : public Program {
                discriminator_loss = world.add_metric(kDiscriminatorLoss), probability = world.add_metric("p");
 };
 
-int main(int argc, char** argv) {
-  const auto keys =
-      keys_of<Options>({{"run.iterations", "20000"}, {"world.workers", "4"}, {"algorithm.batch_size", "8"}});
-  return run_program<StyleGan2>(argc, argv, {"stylegan2", "Train StyleGAN2-ADA.", keys});
-}
+const AlgorithmKind kProgram{
+    "stylegan2", "Train StyleGAN2-ADA.",
+    keys_of<Options>({{"run.iterations", "20000"}, {"world.workers", "4"}, {"algorithm.batch_size", "8"}}),
+    make<StyleGan2>};
+
+const AlgorithmRegistration registration{kProgram};  // This line lets the same file be a plugin.
+
+int main(int argc, char** argv) { return run_program<StyleGan2>(argc, argv, kProgram); }

@@ -1,0 +1,182 @@
+// agon-bench forecast: counts what an iteration would do on a GPU, without one, and prices it with assumed rates.
+#include <algorithm>
+#include <map>
+#include <nlohmann/json.hpp>
+#include <ranges>
+
+#include "algorithms/core/context.h"
+#include "algorithms/core/registry.h"
+#include "algorithms/settings/complete_settings.h"
+#include "algorithms/train/plan.h"
+#include "engine/text.h"
+#include "kernels/common/composite.h"
+#include "kernels/common/workspace.h"
+#include "kernels/runtime/counting_device.h"
+#include "kernels/runtime/forwarding_device.h"
+#include "tools/app/format.h"
+#include "tools/app/sources.h"
+#include "tools/bench/bench.h"
+
+namespace agon::bench {
+namespace {
+
+/// Describes a GPU by the peaks of its data sheet.
+struct GpuModel {
+  DeviceProperties properties;
+  double fp32_flops;    ///< per second
+  double tf32_flops;    ///< per second; 0 without tensor cores for it
+  double bytes;         ///< per second
+  double node_seconds;  ///< assumed, for each node of a CUDA graph
+};
+
+const std::map<std::string, GpuModel> kGpus{{"T4", {{40, 75, int64_t{15} << 30}, 8.1e12, 0, 320e9, 3e-6}},
+                                            {"A100", {{108, 80, int64_t{40} << 30}, 19.5e12, 156e12, 1555e9, 2.5e-6}},
+                                            {"H100", {{132, 90, int64_t{80} << 30}, 67e12, 495e12, 3350e9, 2e-6}}};
+
+// The assumed fractions of the peaks that kernels reach.
+constexpr double kFp32Efficiency = 0.6, kTf32Efficiency = 0.45, kMemoryEfficiency = 0.8;
+
+/// Holds the sums over the operations of one kind.
+struct Counts {
+  double nodes = 0;
+  double flops = 0;
+  double tensor_flops = 0;  ///< the part of `flops` that tensor cores compute
+  double bytes = 0;
+  double seconds = 0;  ///< forecast
+
+  void add(const Counts& other, double times = 1) {
+    for (double Counts::*sum :
+         {&Counts::nodes, &Counts::flops, &Counts::tensor_flops, &Counts::bytes, &Counts::seconds})
+      this->*sum += times * other.*sum;
+  }
+  nlohmann::json to_json() const {
+    return {{"nodes", nodes}, {"flops", flops}, {"tensor_flops", tensor_flops}, {"bytes", bytes}, {"seconds", seconds}};
+  }
+};
+
+/// Counts operations as the CUDA backend launches them if cuBLAS and cuDNN compute all products.
+class GpuCounter final : public ForwardingDevice<GpuCounter> {
+ public:
+  explicit GpuCounter(const GpuModel& gpu) : ForwardingDevice(std::make_shared<CountingDevice>()), gpu_(gpu) {
+    static_cast<CountingDevice&>(inner()).imitate(gpu.properties);
+  }
+
+  template <class Op>
+  void intercept(const char* name, const Op& op) {
+    count(name, op);
+  }
+  void copy(void*, const void*, size_t bytes) override {
+    add("Copy", {.bytes = 2 * static_cast<double>(bytes), .launches = 1});
+  }
+
+  std::map<std::string, Counts> by_operation;
+
+ private:
+  void add(const std::string& name, const Cost& cost, Precision precision = Precision::kFp32) {
+    const bool uses_tensor_cores = precision != Precision::kFp32 && gpu_.tf32_flops > 0;
+    const double rate = uses_tensor_cores ? kTf32Efficiency * gpu_.tf32_flops : kFp32Efficiency * gpu_.fp32_flops;
+    const auto nodes = static_cast<double>(cost.launches);
+    by_operation[name].add(
+        {nodes, cost.flops, uses_tensor_cores ? cost.flops : 0, cost.bytes,
+         std::max(cost.flops / rate, cost.bytes / (kMemoryEfficiency * gpu_.bytes)) + nodes * gpu_.node_seconds});
+  }
+  /// Counts the pass that follows a library's product.
+  void add_epilogue(const ops::BiasActivation& op) {
+    if (op.epilogue) add("Epilogue of a product", cost(op));
+  }
+
+  template <class Op>
+  void count(const char* name, const Op& op) {
+    add(name, cost(op));
+  }
+  void count(const char* name, const ops::BatchedGemm& op) { add(name, cost(op), op.precision); }
+  void count(const char* name, ops::Gemm op) {
+    add_epilogue({op.replicas, op.m, op.n, op.c, std::exchange(op.epilogue, {})});
+    add(name, cost(op), op.precision);
+  }
+  void count(const char* name, ops::Convolution op) {
+    if (op.groups > 1 && op.groups == op.in_channels) return add(name, cost(op));  // agon's own depthwise kernel
+    add_epilogue(epilogue_of(op));
+    op.epilogue = {};
+    Cost product = cost(op);
+    if (!workspace::is_pointwise(op)) {  // cuDNN takes one replica at a time, and another layout of the weights.
+      product.launches = op.replicas;
+      const int64_t rows = op.kernel.area() * op.in_channels / op.groups;
+      add("Transpose of weights", cost(ops::Transpose{op.replicas, 1, rows, op.out_channels, op.w, op.w}));
+    }
+    add(name, product, op.precision);
+  }
+
+  GpuModel gpu_;
+};
+
+/// Returns the counts of a mean iteration by operation, after as many iterations that set things up.
+std::map<std::string, Counts> count_iteration(Settings settings, const DataShape& data, const GpuModel& gpu) {
+  settings = first_iterations(settings);
+  const int64_t counted = iterations_of(settings);
+  settings.set_integer("run.iterations", 2 * counted);
+  if (uses_gan(settings)) settings.set_integer("teacher.steps", 0);
+  const auto counter = std::make_shared<GpuCounter>(gpu);
+  TrainContext context(settings, data, counter);
+  const std::unique_ptr<Program> program = make_algorithm(context);
+  for (int64_t i = 0; i < 2 * counted; ++i) {
+    if (i == counted) counter->by_operation.clear();
+    context.world().next_iteration();
+    program->run_iteration();
+    counter->flush();
+  }
+  std::map<std::string, Counts> means;
+  for (const auto& [name, sums] : counter->by_operation) means[name].add(sums, 1 / static_cast<double>(counted));
+  return means;
+}
+
+void print_counts(const std::map<std::string, Counts>& by_operation, const Counts& total) {
+  std::vector<std::pair<std::string, Counts>> sorted(std::from_range, by_operation);
+  std::ranges::stable_sort(sorted, std::greater(), [](const auto& row) { return row.second.seconds; });
+  sorted.emplace_back("total", total);
+  std::vector<std::vector<std::string>> rows{{"operation", "nodes", "GFLOP", "on tensor cores", "GB", "forecast, ms"}};
+  for (const auto& [name, counts] : sorted)
+    rows.push_back({name, fmt::format("{:.1f}", counts.nodes), fmt::format("{:.2f}", counts.flops * 1e-9),
+                    counts.flops > 0 ? fmt::format("{:.0f}%", 100 * counts.tensor_flops / counts.flops) : "",
+                    fmt::format("{:.3f}", counts.bytes * 1e-9), fmt::format("{:.3f}", counts.seconds * 1e3)});
+  fmt::print("{}", format_table(rows));
+}
+
+}  // namespace
+
+std::vector<std::string> gpu_names() { return {std::from_range, kGpus | std::views::keys}; }
+
+void run_forecast(const IterationOptions& run) {
+  const GpuModel& gpu = kGpus.at(run.gpu);
+  const app::SettingsSource source = app::settings_source(run.source);
+  Settings settings = app::settings_of_source(source, run.assignments);
+  const DataShape data = app::data_shape(settings);
+  if (needs_auto_config(settings) && !settings.is_set("run.precision")) settings.set_text("run.precision", "tf32");
+  settings = auto_config(settings, data);
+  start_feature_discriminators(settings);
+
+  const std::map<std::string, Counts> by_operation = count_iteration(settings, data, gpu);
+  Counts total;
+  nlohmann::json result;
+  for (const auto& [name, counts] : by_operation) {
+    total.add(counts);
+    result["operations"][name] = counts.to_json();
+  }
+  const nlohmann::json memory = plan_memory(settings, data, gpu.properties);
+  const Workload workload = workload_of(settings);
+  fmt::print("{} on one {}: a mean iteration of {} workers with batch size {}\n", source.name, run.gpu,
+             workload.workers, workload.batch);
+  print_counts(by_operation, total);
+  fmt::print("memory: {} planned, of which up to {} for cuDNN; the GPU has {}\n", format_bytes(memory["total"]),
+             format_bytes(memory.value("cudnn", 0.0)), format_bytes(static_cast<double>(gpu.properties.memory)));
+  fmt::print("The times are a forecast from assumed rates, not a measurement. Trust them within a factor of two.\n");
+  result.update({{"name", source.name},
+                 {"gpu", run.gpu},
+                 {"workers", workload.workers},
+                 {"batch", workload.batch},
+                 {"total", total.to_json()},
+                 {"memory", memory}});
+  if (run.json) fmt::print("{}\n", json_text(result));
+}
+
+}  // namespace agon::bench
