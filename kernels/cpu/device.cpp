@@ -11,6 +11,8 @@
 
 #include "kernels/available_cores.h"
 #include "kernels/common/deferred_error.h"
+#include "kernels/common/elementwise_chain.h"
+#include "kernels/common/input_checks.h"
 #include "kernels/cpu/gemm/amx.h"
 #include "kernels/cpu/open.h"
 #include "kernels/cpu/operations.h"
@@ -69,7 +71,7 @@ class CpuDevice final : public Device {
     const int threads = stream_.threads();
     return fmt::format("{} ({}), {} thread{}", processor_name(), instruction_sets(), threads, threads == 1 ? "" : "s");
   }
-  void set_exclusive(bool exclusive) override { stream_.set_exclusive(exclusive); }
+  void set_exclusive(bool exclusive) override { complete_stream().set_exclusive(exclusive); }
 
   void* allocate(size_t bytes) override {
     deferred_.rethrow();
@@ -92,7 +94,7 @@ class CpuDevice final : public Device {
     return memory;
   }
   void release(void* memory) noexcept override {
-    deferred_.run([&] { stream_.flush(); });  // queued operations may still use it
+    deferred_.run([&] { complete_stream().flush(); });  // queued operations may still use it
     if (memory) std::free(static_cast<void**>(memory)[-1]);
   }
 
@@ -114,17 +116,29 @@ class CpuDevice final : public Device {
   void synchronize() override { flush(); }
 
 #define AGON_DEFINE(Operation) \
-  void run(const ops::Operation& operation) override { cpu::enqueue(stream(), as_computed(operation)); }
+  void run(const ops::Operation& operation) override { add(as_computed(operation)); }
   AGON_OPERATIONS(AGON_DEFINE)
 #undef AGON_DEFINE
 
  private:
-  /// Returns the stream, after throwing the error that release() has kept, if any.
-  cpu::Stream& stream() {
+  template <class Op>
+  void add(const Op& op) {
     deferred_.rethrow();
+    if constexpr (requires { op.derivative; }) check_derivative(op);
+    chains_.add(op, [&](const auto& due) { cpu::enqueue(stream_, due); });
+  }
+  /// Returns the stream, with all operations so far in it.
+  cpu::Stream& complete_stream() {
+    chains_.finish([&](const auto& due) { cpu::enqueue(stream_, due); });
     return stream_;
   }
+  /// Returns complete_stream(), after throwing the error that release() has kept, if any.
+  cpu::Stream& stream() {
+    deferred_.rethrow();
+    return complete_stream();
+  }
 
+  ChainBuilder chains_;
   cpu::Stream stream_;
   DeferredError deferred_;
   size_t blocks_ = 0;  // allocations so far

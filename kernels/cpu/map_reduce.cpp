@@ -3,10 +3,12 @@
 #include "kernels/common/map_reduce.h"
 
 #include <array>
+#include <numeric>
 #include <utility>
 
+#include "kernels/common/elementwise_chain.h"
 #include "kernels/common/functions.h"
-#include "kernels/common/input_checks.h"
+#include "kernels/cpu/epilogue.h"
 #include "kernels/cpu/operations.h"
 #include "kernels/cpu/rows.h"
 
@@ -104,38 +106,22 @@ class TiledLoops {
 
   /// Computes tiles begin .. end - 1 of y.
   void run(int64_t r, int64_t begin, int64_t end) const {
-    TileReader a(op_.a.at(r)), b(op_.b.at(r));
-    alignas(64) float buffer[kTileSize];
-    // Returns the values f(a) * b of a tile. They are written to `to`, unless they are simply those of a.
-    const auto terms = [&](const Tile& tile, float* to) {
-      const int64_t count = tile.rows * tile.cols;
-      const float* values = a.read({tile.a, tile.rows, tile.cols, rows_.a, cols_.a});
-      if (map_) {
-        float* const mapped = op_.b ? buffer : to;  // `to` may be b
-        map_(values, mapped, count);
-        values = mapped;
-      }
-      if (!op_.b) return values;
-      const float* factors = b.read({tile.b, tile.rows, tile.cols, rows_.b, cols_.b});
-      for (int64_t i = 0; i < count; ++i) to[i] = values[i] * factors[i];
-      return static_cast<const float*>(to);
-    };
+    Readers in(op_, r);
+    float* const buffer = in.buffer;
     for (int64_t index = begin; index < end; ++index) {
       const Tile tile = move({}, index, false);
-      const View view{tile.y, tile.rows, tile.cols, rows_.y, cols_.y};
-      float* const y = op_.y.at(r) + tile.y;
-      // Without a sum, the values go straight into y if that needs no scaling, accumulation or stride.
       if (!sums_) {
-        const bool direct = view.contiguous() && !op_.accumulate && op_.alpha == 1.f;
-        if (const float* values = terms(tile, direct ? y : buffer); !direct || values != y) write(values, y, view);
+        map_tile(in, r, tile);
         continue;
       }
+      const View view{tile.y, tile.rows, tile.cols, rows_.y, cols_.y};
+      float* const y = op_.y.at(r) + tile.y;
       // With a sum, add up all tiles along the summed axes, and reduce each over its columns or its rows.
       double total[kTileSize];
       std::fill_n(total, view.size(), 0.);
       for (int64_t s = 0, count = tiles(true); s < count; ++s) {
         const Tile part = move(tile, s, true);
-        const float* values = terms(part, buffer);
+        const float* values = terms(in, part, buffer);
         for (int64_t i = 0; i < part.rows; ++i, values += part.cols) {
           if (nest_.sums_last)
             total[i] += sum_over(part.cols, [=](int64_t j) { return values[j]; });
@@ -148,7 +134,59 @@ class TiledLoops {
     }
   }
 
+  /// Computes elements begin .. end - 1 of y, in row-major order. Nothing may be summed.
+  void run_elements(int64_t r, int64_t begin, int64_t end) const {
+    Readers in(op_, r);
+    while (begin < end) {
+      Tile tile;
+      int64_t index = begin;
+      const auto advance = [&](const LoopAxis& axis) {  // returns the iterations that remain along it
+        const int64_t at = index % axis.size;
+        index /= axis.size;
+        tile = {tile.a + at * axis.a, tile.b + at * axis.b, tile.y + at * axis.y};
+        return axis.size - at;
+      };
+      const int64_t cols = advance(cols_), rows = advance(rows_);
+      std::for_each(nest_.kept.rbegin(), nest_.kept.rend(), advance);
+      tile.cols = std::min({tile_cols_, cols, end - begin});
+      if (tile.cols == cols_.size) tile.rows = std::min({tile_rows_, rows, (end - begin) / tile.cols});
+      map_tile(in, r, tile);
+      begin += tile.rows * tile.cols;
+    }
+  }
+
  private:
+  /// Holds the working memory for one replica's tiles.
+  struct Readers {
+    Readers(const ops::MapReduce& op, int64_t r) : a(op.a.at(r)), b(op.b.at(r)) {}
+
+    TileReader a, b;
+    alignas(64) float buffer[kTileSize];
+  };
+
+  /// Returns the values f(a) * b of a tile. They are written to `to`, unless they are simply those of a.
+  const float* terms(Readers& in, const Tile& tile, float* to) const {
+    const int64_t count = tile.rows * tile.cols;
+    const float* values = in.a.read({tile.a, tile.rows, tile.cols, rows_.a, cols_.a});
+    if (map_) {
+      float* const mapped = op_.b ? in.buffer : to;  // `to` may be b
+      map_(values, mapped, count);
+      values = mapped;
+    }
+    if (!op_.b) return values;
+    const float* factors = in.b.read({tile.b, tile.rows, tile.cols, rows_.b, cols_.b});
+    for (int64_t i = 0; i < count; ++i) to[i] = values[i] * factors[i];
+    return to;
+  }
+
+  /// Computes a tile without a sum. The values go straight into y if that needs no scaling, accumulation or stride.
+  void map_tile(Readers& in, int64_t r, const Tile& tile) const {
+    const View view{tile.y, tile.rows, tile.cols, rows_.y, cols_.y};
+    float* const y = op_.y.at(r) + tile.y;
+    const bool direct = view.contiguous() && !op_.accumulate && op_.alpha == 1.f;
+    if (const float* values = terms(in, tile, direct ? y : in.buffer); !direct || values != y) write(values, y, view);
+  }
+
   bool sums_rows() const { return sums_ && !nest_.sums_last; }
 
   /// Returns the number of tiles along the summed axes, or along the kept ones.
@@ -203,10 +241,40 @@ class TiledLoops {
 }  // namespace
 
 void enqueue(Stream& stream, const ops::MapReduce& op) {
-  check_derivative(op);
   const TiledLoops loops(op);
   each_row(stream, op.replicas, loops.outputs(), loops.work(), op.intra_op,
            [loops](int64_t r, int64_t begin, int64_t end) { loops.run(r, begin, end); });
+}
+
+void enqueue(Stream& stream, const ElementwiseChain& chain) {
+  constexpr int64_t kBlockSize = 2 * kTileSize;  // elements; a few arrays of them fit the L1 cache
+  std::vector<std::variant<TiledLoops, ops::BiasActivation>> links;
+  int64_t row = 1;  // A block holds whole rows of every bias.
+  for (const ElementwiseChain::Link& link : chain.links) {
+    if (const auto* map = std::get_if<ops::MapReduce>(&link)) {
+      links.emplace_back(TiledLoops(*map));
+    } else {
+      const auto& op = std::get<ops::BiasActivation>(link);
+      if (op.epilogue.bias) row = std::lcm(row, op.cols);
+      links.emplace_back(op);
+    }
+  }
+  const int64_t block = std::max<int64_t>(1, kBlockSize / row) * row, count = chain.count;
+  const auto run_blocks = [links = std::move(links), block, count](int64_t r, int64_t first, int64_t last) {
+    for (int64_t begin = first * block; begin < last * block; begin += block) {
+      const int64_t size = std::min(block, count - begin);
+      for (const auto& link : links) {
+        if (const auto* loops = std::get_if<TiledLoops>(&link)) {
+          loops->run_elements(r, begin, begin + size);
+          continue;
+        }
+        const auto& op = std::get<ops::BiasActivation>(link);
+        const int64_t cols = op.epilogue.bias ? op.cols : size;
+        ReplicaEpilogue(op.epilogue, op.y, r).matrix(op.y.at(r) + begin, size / cols, cols);
+      }
+    }
+  };
+  each_row(stream, chain.replicas, (count + block - 1) / block, block, chain.intra_op, run_blocks);
 }
 
 }  // namespace agon::cpu

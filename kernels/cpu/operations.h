@@ -7,12 +7,17 @@
 #include "kernels/cpu/stream.h"
 #include "kernels/ops.h"
 
+namespace agon {
+struct ElementwiseChain;
+}
+
 namespace agon::cpu {
 
 /// Queues an operation; there is one overload for each struct in kernels/ops.h.
 #define AGON_DECLARE(Operation) void enqueue(Stream& stream, const ops::Operation& operation);
 AGON_OPERATIONS(AGON_DECLARE)
 #undef AGON_DECLARE
+void enqueue(Stream& stream, const ElementwiseChain& chain);
 
 /// Queues body(replica, begin, end) over `count` elements per replica. With `intra_op`, fixed-size blocks run in
 /// parallel.

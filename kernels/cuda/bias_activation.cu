@@ -6,19 +6,6 @@
 namespace agon::cuda {
 namespace {
 
-/// Applies an epilogue in place, to kWidth columns per thread.
-template <int kWidth>
-struct Forward {
-  GemmOutput output;
-  Divisor cols;
-
-  __device__ void operator()(int64_t r, uint32_t pack) const {
-    const uint32_t i = pack * kWidth;
-    Pack<kWidth> values[] = {Pack<kWidth>::load(output.c.at(r) + i)};
-    output.store(r, cols.remainder(i), {int64_t{i}}, {kWidth}, /*packed=*/true, values);
-  }
-};
-
 /// Computes dy <- dy f'(y).
 struct Backward {
   ops::BiasActivationGrad op;
@@ -68,11 +55,8 @@ void launch(Context& context, const ops::BiasActivation& op) {
   const int64_t count = op.rows * op.cols;
   if (count == 0) return;
   check_count(count);
-  const GemmOutput output{.c = op.y, .accumulate = false, .epilogue = op.epilogue};
-  // A thread takes four floats if they are aligned. With a bias, the four must also lie in the same row.
-  with_width(output.packs(op.epilogue.bias ? op.cols : count), [&]<int kWidth>() {
-    launch_each_index(context, op.replicas, count / kWidth, Forward<kWidth>{output, Divisor(op.cols)});
-  });
+  with_width(has_packs(op),
+             [&]<int kWidth>() { launch_each_index(context, op.replicas, count / kWidth, ApplyEpilogue<kWidth>(op)); });
 }
 
 void launch(Context& context, const ops::Count& count, const ops::BiasActivationGrad& grad) {

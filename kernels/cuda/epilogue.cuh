@@ -73,6 +73,25 @@ struct GemmOutput {
   }
 };
 
+/// Applies an epilogue in place, to kWidth columns per thread.
+template <int kWidth>
+struct ApplyEpilogue {
+  GemmOutput output;
+  Divisor cols;
+
+  explicit ApplyEpilogue(const ops::BiasActivation& op) : output{op.y, false, op.epilogue}, cols(op.cols) {}
+  __device__ void operator()(int64_t r, uint32_t pack) const {
+    const uint32_t i = pack * kWidth;
+    Pack<kWidth> values[] = {Pack<kWidth>::load(output.c.at(r) + i)};
+    output.store(r, cols.remainder(i), {int64_t{i}}, {kWidth}, /*packed=*/true, values);
+  }
+};
+
+/// Returns true if a thread of ApplyEpilogue can take four floats: they are aligned and, with a bias, in the same row.
+inline bool has_packs(const ops::BiasActivation& op) {
+  return GemmOutput{op.y, false, op.epilogue}.packs(op.epilogue.bias ? op.cols : op.rows * op.cols);
+}
+
 /// Returns the GemmOutput of a convolution.
 inline GemmOutput output_of(const ops::Convolution& op) {
   const ops::BiasActivation result = epilogue_of(op);

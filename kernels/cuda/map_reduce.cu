@@ -1,6 +1,8 @@
 // MapReduce. An output is computed by one thread, by one warp or by many blocks, depending on the shape of its sum.
+#include "kernels/common/elementwise_chain.h"
 #include "kernels/common/functions.h"
 #include "kernels/common/map_reduce.h"
+#include "kernels/cuda/epilogue.cuh"
 #include "kernels/cuda/rows.cuh"
 #include "kernels/cuda/warp.cuh"
 
@@ -199,19 +201,75 @@ bool divide_into_packs(LoopNest& nest) {
   return true;
 }
 
+/// Throws Error(kRun) unless the largest offset in each operand fits into 32 bits.
+void check_offsets(const ops::MapReduce& op) {
+  for (const Footprint& array : footprints(op)) check_count(array.extent);
+}
+
+/// Takes one pack through all links of an ElementwiseChain. A link reads what an earlier one has written from the
+/// cache.
+template <int kWidth>
+struct Chain {
+  struct Link {
+    Link() : none() {}
+    explicit Link(const Terms<kWidth>& terms) : is_map(true), map(terms) {}
+    explicit Link(const ops::BiasActivation& op) : epilogue(op) {}
+
+    bool is_map = false;
+    union {
+      char none;
+      Terms<kWidth> map;
+      ApplyEpilogue<kWidth> epilogue;
+    };
+  };
+  Link links[ElementwiseChain::kMaxLinks];
+  int size = 0;
+
+  void add(const ops::MapReduce& op) {
+    check_offsets(op);
+    LoopNest nest(op);
+    if (kWidth > 1) divide_into_packs(nest);
+    links[size++] = Link(Terms<kWidth>(op, nest));
+  }
+  void add(const ops::BiasActivation& op) { links[size++] = Link(op); }
+
+  __device__ void operator()(int64_t r, uint32_t index) const {
+#pragma unroll 1
+    for (int i = 0; i < size; ++i) {
+      const Link& link = links[i];
+      if (link.is_map) {
+        const Offsets at = link.map.kept.locate(index);
+        link.map.write(r, at.y, link.map.read(r, at));
+      } else {
+        link.epilogue(r, index);
+      }
+    }
+  }
+};
+
+bool takes_packs(const ElementwiseChain::Link& link) {
+  if (const auto* op = std::get_if<ops::BiasActivation>(&link)) return has_packs(*op);
+  LoopNest nest(std::get<ops::MapReduce>(link));
+  return divide_into_packs(nest);
+}
+
 }  // namespace
+
+void launch(Context& context, const ElementwiseChain& chain) {
+  check_count(chain.count);
+  with_width(std::ranges::all_of(chain.links, takes_packs), [&]<int kWidth>() {
+    Chain<kWidth> body;
+    for (const ElementwiseChain::Link& link : chain.links) std::visit([&](const auto& op) { body.add(op); }, link);
+    launch_each_index(context, chain.replicas, chain.count / kWidth, body);
+  });
+}
 
 void launch(Context& context, const ops::MapReduce& op) {
   constexpr int64_t kMaxPerThread = 16, kMaxPerWarp = 1024;  // iterations
   LoopNest nest(op);
   check_count(iterations(nest.kept));
   check_count(iterations(nest.summed));
-  // The largest offset in each operand must fit into 32 bits.
-  for (const auto& strides : {op.a_strides, op.b ? op.b_strides : op.a_strides, op.y_strides}) {
-    int64_t last = 0;
-    for (int i = 0; i < ops::MapReduce::kRank; ++i) last += (op.sizes.of[i] - 1) * strides.of[i];
-    check_count(last + 1);
-  }
+  check_offsets(op);
   with_width(divide_into_packs(nest), [&]<int kWidth>() {
     const Terms<kWidth> terms(op, nest);
     const int64_t R = op.replicas, outputs = iterations(nest.kept), count = terms.count;

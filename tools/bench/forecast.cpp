@@ -3,6 +3,7 @@
 #include <map>
 #include <nlohmann/json.hpp>
 #include <ranges>
+#include <set>
 
 #include "algorithms/core/context.h"
 #include "algorithms/core/registry.h"
@@ -10,6 +11,7 @@
 #include "algorithms/train/plan.h"
 #include "engine/text.h"
 #include "kernels/common/composite.h"
+#include "kernels/common/elementwise_chain.h"
 #include "kernels/common/workspace.h"
 #include "kernels/runtime/counting_device.h"
 #include "kernels/runtime/forwarding_device.h"
@@ -54,6 +56,29 @@ struct Counts {
   }
 };
 
+#define AGON_NAME(Name) \
+  const char* name_of(const ops::Name&) { return #Name; }
+AGON_OPERATIONS(AGON_NAME)
+#undef AGON_NAME
+
+/// Returns the cost of a chain, which reads each array at most once, unless it has written that, and writes it once.
+Cost chain_cost(const ElementwiseChain& chain) {
+  std::set<const float*> cached;
+  std::set<const float*> written;
+  int64_t floats = 0;
+  for (const ElementwiseChain::Link& link : chain.links) {
+    const auto* const map = std::get_if<ops::MapReduce>(&link);
+    const Footprints arrays = std::visit([](const auto& op) { return footprints(op); }, link);
+    for (const Footprint& array : arrays | std::views::reverse) {  // The output is the first.
+      const bool is_read = !array.is_written || (&array == &arrays.front() && (!map || map->accumulate));
+      const int64_t size = std::min(array.extent, chain.count);
+      if (cached.insert(array.data).second && is_read) floats += size;
+      if (array.is_written && written.insert(array.data).second) floats += size;
+    }
+  }
+  return {.bytes = 4 * static_cast<double>(chain.replicas * floats), .launches = 1};
+}
+
 /// Counts operations as the CUDA backend launches them if cuBLAS and cuDNN compute all products.
 class GpuCounter final : public ForwardingDevice<GpuCounter> {
  public:
@@ -62,10 +87,19 @@ class GpuCounter final : public ForwardingDevice<GpuCounter> {
   }
 
   template <class Op>
-  void intercept(const char* name, const Op& op) {
-    count(name, op);
+  void intercept(const char*, const Op& op) {
+    chains_.add(op, [this](const auto& due) { count(due); });
   }
+  void flush() override {
+    chains_.finish([this](const auto& due) { count(due); });
+  }
+  void download(void* to, const void* from, size_t bytes) override {
+    flush();
+    inner().download(to, from, bytes);
+  }
+  void upload(void*, const void*, size_t) override { flush(); }
   void copy(void*, const void*, size_t bytes) override {
+    flush();
     add("Copy", {.bytes = 2 * static_cast<double>(bytes), .launches = 1});
   }
 
@@ -86,16 +120,17 @@ class GpuCounter final : public ForwardingDevice<GpuCounter> {
   }
 
   template <class Op>
-  void count(const char* name, const Op& op) {
-    add(name, cost(op));
+  void count(const Op& op) {
+    add(name_of(op), cost(op));
   }
-  void count(const char* name, const ops::BatchedGemm& op) { add(name, cost(op), op.precision); }
-  void count(const char* name, ops::Gemm op) {
+  void count(const ElementwiseChain& chain) { add("Element-wise chain", chain_cost(chain)); }
+  void count(const ops::BatchedGemm& op) { add(name_of(op), cost(op), op.precision); }
+  void count(ops::Gemm op) {
     add_epilogue({op.replicas, op.m, op.n, op.c, std::exchange(op.epilogue, {})});
-    add(name, cost(op), op.precision);
+    add(name_of(op), cost(op), op.precision);
   }
-  void count(const char* name, ops::Convolution op) {
-    if (op.groups > 1 && op.groups == op.in_channels) return add(name, cost(op));  // agon's own depthwise kernel
+  void count(ops::Convolution op) {
+    if (op.groups > 1 && op.groups == op.in_channels) return add(name_of(op), cost(op));  // agon's own depthwise kernel
     add_epilogue(epilogue_of(op));
     op.epilogue = {};
     Cost product = cost(op);
@@ -104,10 +139,11 @@ class GpuCounter final : public ForwardingDevice<GpuCounter> {
       const int64_t rows = op.kernel.area() * op.in_channels / op.groups;
       add("Transpose of weights", cost(ops::Transpose{op.replicas, 1, rows, op.out_channels, op.w, op.w}));
     }
-    add(name, product, op.precision);
+    add(name_of(op), product, op.precision);
   }
 
   GpuModel gpu_;
+  ChainBuilder chains_;
 };
 
 /// Returns the counts of a mean iteration by operation, after as many iterations that set things up.

@@ -5,6 +5,7 @@
 #include <cstdint>
 #include <string>
 
+#include "kernels/common/elementwise_chain.h"
 #include "kernels/cuda/conv/cudnn_conv.h"
 #include "kernels/cuda/mixing_plan.h"
 #include "kernels/cuda/runtime/autotuner.h"
@@ -87,6 +88,7 @@ class Context {
 #define AGON_DECLARE(Operation) void launch(Context& context, const ops::Operation& operation);
 AGON_OPERATIONS(AGON_DECLARE)
 #undef AGON_DECLARE
+void launch(Context& context, const ElementwiseChain& chain);
 
 /// Queues a device-to-device copy as a kernel. Unlike a memcpy node, a kernel does not tie a graph to an allocation.
 void launch_copy(Context& context, void* to, const void* from, size_t bytes);

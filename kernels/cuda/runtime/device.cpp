@@ -95,11 +95,12 @@ class CudaDevice final : public Device {
   }
   void copy(void* to, const void* from, size_t bytes) override {
     deferred_.rethrow();
-    if (bytes > 0) queue_.emplace_back(Copy{to, from, bytes});
+    if (bytes > 0) add(Copy{to, from, bytes});
   }
 
   void flush() override {
     deferred_.rethrow();
+    chains_.finish([&](const auto& due) { queue_.emplace_back(due); });
     std::vector<Operation> operations = std::exchange(queue_, {});
     check(cudaSetDevice(index_), "selecting the device");  // the calling thread may have another current device
     if (operations.empty()) return;
@@ -133,7 +134,7 @@ class CudaDevice final : public Device {
     if constexpr (requires { op.precision; })
       if (op.precision == Precision::kBf16) op.precision = instead_of_bf16();
     if constexpr (std::is_same_v<Op, ops::LoadBatch>) place_dataset(op);
-    queue_.emplace_back(std::move(op));
+    chains_.add(op, [&](const auto& due) { queue_.emplace_back(due); });
   }
 
   /// Uploads the dataset that `op` reads, or prepares to stream it, if this is its first use.
@@ -175,6 +176,7 @@ class CudaDevice final : public Device {
   Context context_;
   GraphCache graphs_;
   DeviceProperties properties_;
+  ChainBuilder chains_;
   std::vector<Operation> queue_;
   DeferredError deferred_;
   std::array<Event, 4> events_{Event(cudaEventDisableTiming), Event(cudaEventDisableTiming),

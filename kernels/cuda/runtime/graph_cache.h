@@ -22,7 +22,7 @@ struct Copy {
 
 // Holds any queued operation.
 #define AGON_ALTERNATIVE(Operation) ops::Operation,
-using Operation = std::variant<AGON_OPERATIONS(AGON_ALTERNATIVE) Copy>;
+using Operation = std::variant<AGON_OPERATIONS(AGON_ALTERNATIVE) Copy, ElementwiseChain>;
 #undef AGON_ALTERNATIVE
 
 /// Runs lists of operations, one per flush, and caches them as CUDA graphs. Counters and random state live on the
