@@ -362,13 +362,36 @@ json plan_memory(const Settings& settings, const DataShape& data, const DevicePr
   return memory;
 }
 
-std::string memory_warning(const Settings& settings, const json& memory, const DeviceProperties& device, int ranks) {
+namespace {
+
+double bytes_per_process(const Settings& settings, const DataShape& data, const DeviceProperties& device, int ranks) {
+  const json memory = plan_memory(settings, data, device);
   const auto bytes = [&](const char* name) { return memory.value(name, 0.0) / ranks; };
   // On a CPU, the dataset does not count, because it can be memory-mapped. Each GPU needs its own cuDNN workspace.
-  const double needed = bytes("total") + (device.is_gpu() ? (ranks - 1) * bytes("cudnn") : -bytes("data"));
+  return bytes("total") + (device.is_gpu() ? (ranks - 1) * bytes("cudnn") : -bytes("data"));
+}
+
+/// Halves the batch until a process needs at most `available` bytes. Returns 0 if no batch that the program takes fits.
+int64_t batch_that_fits(Settings settings, const DataShape& data, const DeviceProperties& device, int ranks,
+                        double available) {
+  for (int64_t batch = config_of(settings).algorithm.batch_size / 2; batch > 0; batch /= 2) try {
+      settings.set_integer("algorithm.batch_size", batch);
+      if (bytes_per_process(settings, data, device, ranks) <= available) return batch;
+    } catch (const Error& error) {
+      if (error.code() != ErrorCode::kUsage) throw;
+    }
+  return 0;
+}
+
+}  // namespace
+
+std::string memory_warning(const Settings& settings, const DataShape& data, const DeviceProperties& device, int ranks) {
+  const double needed = bytes_per_process(settings, data, device, ranks);
   const double available = static_cast<double>(device.is_gpu() ? device.memory : available_memory());
   if (needed <= available) return "";
-  std::string advice = "reduce algorithm.batch_size, or the images with --size";
+  std::string advice = "reduce the images with --size";
+  if (const int64_t batch = batch_that_fits(settings, data, device, ranks, available); batch > 0)
+    advice = fmt::format("pass --set algorithm.batch_size={}, which fits, or {}", batch, advice);
   if (const int64_t workers = config_of(settings).world.workers;
       workers > 1 && settings.has("algorithm.discriminators"))
     advice = "set algorithm.discriminators to a fraction of the workers, or " + advice;
@@ -383,7 +406,7 @@ std::string memory_warning(const Settings& settings, const json& memory, const D
 void warn_about_memory(const Settings& settings, const DataShape& data, const Communicator& processes) {
   if (processes.rank() > 0) return;
   const DeviceProperties device = open_device(config_of(settings).run.device, 1)->properties();
-  const std::string warning = memory_warning(settings, plan_memory(settings, data, device), device, processes.size());
+  const std::string warning = memory_warning(settings, data, device, processes.size());
   if (!warning.empty()) log_warning("warning: {}", warning);
 }
 

@@ -78,9 +78,9 @@ nlohmann::json memory_json(const TrainContext& context, const DataShape& data);
 /// Throws like check_settings().
 nlohmann::json plan_memory(const Settings& settings, const DataShape& data, const DeviceProperties& device);
 
-/// Returns a warning with advice if the `memory` from plan_memory() exceeds that of the GPU or the host, or else "".
-/// Assumes that the `ranks` need equal shares of it.
-std::string memory_warning(const Settings& settings, const nlohmann::json& memory, const DeviceProperties& device,
+/// Returns a warning if plan_memory() exceeds the memory of the GPU or the host, with a batch size that fits if there
+/// is one; or else "". Assumes that the `ranks` need equal shares of it.
+std::string memory_warning(const Settings& settings, const DataShape& data, const DeviceProperties& device,
                            int ranks = 1);
 
 /// Logs on rank 0 the memory_warning() for a run on the `processes`, if there is one.

@@ -248,6 +248,13 @@ size_t Tape::take_block(int64_t floats) {
   if (oldest != free_.end()) return free_.extract(oldest).value().second;
   // If a free block is less than 10% too small, the value is probably growing, as by repeated cat(): reserve 50% more.
   const bool grows = smallest != free_.begin() && 10 * std::prev(smallest)->first > 9 * floats;
+  // A large block that is a bit too small is replaced, so that the passes of different models share their memory.
+  constexpr int64_t kLarge = 1 << 20;  // floats
+  if (floats >= kLarge && !grows && smallest != free_.begin() && 2 * std::prev(smallest)->first >= floats) {
+    const size_t index = free_.extract(std::prev(smallest)).value().second;
+    blocks_[index] = {floats};
+    return index;
+  }
   blocks_.push_back({grows ? floats + floats / 2 : floats});
   return blocks_.size() - 1;
 }

@@ -281,6 +281,13 @@ TEST_F(AlgoCheck, LeavesOutACudnnThatHasDroppedVolta) {
   EXPECT_TRUE(has_cudnn(75, 91100));
 }
 
+TEST_F(AlgoCheck, TriesFurtherAlgorithmsOfCudnn) {
+  control() = {.cudnn_has_second_choice = true};
+  EXPECT_EQ(wrong(same(kForward, 2, 8, 8, 3)), Names{});
+  control().cudnn_factor = 1.2f;
+  EXPECT_EQ(wrong(same(kForward, 2, 8, 8, 3)), (Names{"cudnn", "cudnn-2"}));
+}
+
 TEST_F(AlgoCheck, OnlyCudnnMayRound) {
   const ops::Convolution fp32 = same(kForward, 2, 8, 8, 3), tf32 = same(kForward, 2, 8, 8, 3, Precision::kTf32);
   control().blas_factor = control().cudnn_factor = 1.001f;

@@ -2,6 +2,7 @@
 // "cuda-emulated" with computation turned off, so that the shapes can be those of real runs.
 #include <dlfcn.h>
 
+#include <regex>
 #include <set>
 
 #include "algorithms/core/gan_config.h"
@@ -336,11 +337,20 @@ TEST_F(EmulatedGpu, ThePlanNamesWhatToChangeIfTheMemoryDoesNotSuffice) {
   const auto warning = [&](int64_t count, const std::vector<std::string>& overrides) {
     const DataShape data{{{256, 256, 3}, 0}, count};
     const Settings settings = auto_config(open_settings(overrides), data);
-    return memory_warning(settings, plan_memory(settings, data, t4), t4);
+    return memory_warning(settings, data, t4);
   };
   EXPECT_EQ(warning(2'000, {kNoHeads}), "");
   EXPECT_EQ(warning(100'000, {kNoHeads}), "") << "the data are streamed";
   EXPECT_NE(warning(2'000, {kNoHeads, "world.workers=500"}).find("set algorithm.discriminators"), std::string::npos);
+
+  std::smatch advised;
+  const std::string too_large = warning(20'000, {kNoHeads, "world.workers=2", "algorithm.batch_size=2048"});
+  ASSERT_TRUE(std::regex_search(too_large, advised, std::regex(R"(algorithm.batch_size=(\d+))"))) << too_large;
+  const auto with_batch = [&](int64_t batch) {
+    return warning(20'000, {kNoHeads, "world.workers=2", fmt::format("algorithm.batch_size={}", batch)});
+  };
+  EXPECT_EQ(with_batch(std::stoll(advised[1])), "");
+  EXPECT_NE(with_batch(2 * std::stoll(advised[1])), "");
 }
 
 }  // namespace utilization_test

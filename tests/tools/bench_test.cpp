@@ -170,6 +170,28 @@ TEST_F(BenchTest, IterationReportsRooflineAndPlannedMemory) {
   EXPECT_LT(result["memory"]["bytes"], 1.5 * memory);
 }
 
+TEST_F(BenchTest, TheForecastCountsWhatThePlanDoes) {
+  const std::string settings = "md-gan-mnist-cnn --set world.workers=3 --set algorithm.swap_epochs=0";
+  const auto forecast = [&](const std::string& more) {
+    const Outcome outcome = run(kBench + "forecast " + settings + " --json " + more);
+    EXPECT_EQ(outcome.code, 0) << outcome.err;
+    EXPECT_NE(outcome.out.find("not a measurement"), std::string::npos);
+    return json::parse(outcome.last_line());
+  };
+  const json fp32 = forecast(""), tf32 = forecast("--set run.precision=tf32");
+  const double flops = plan(settings)["flops"]["per_iteration"];
+  EXPECT_NEAR(fp32["total"]["flops"], flops, 1e-9 * flops);
+  EXPECT_EQ(fp32["total"]["tensor_flops"], 0);
+  EXPECT_EQ(forecast("--set run.precision=tf32 --gpu t4")["total"]["tensor_flops"], 0) << "it has none for tf32";
+  const json& convolutions = tf32["operations"]["Convolution"];
+  EXPECT_EQ(convolutions["tensor_flops"], convolutions["flops"]);
+  EXPECT_LT(tf32["total"]["seconds"], fp32["total"]["seconds"]);
+  // An A100 moves 1555 GB/s, of which 80% are assumed, and a node takes 2.5 us.
+  const json& steps = fp32["operations"]["Step"];
+  EXPECT_NEAR(steps["seconds"], steps["bytes"].get<double>() / 1244e9 + 2.5e-6 * steps["nodes"].get<double>(), 1e-12);
+  EXPECT_NE(run(kBench + "forecast " + settings + " --gpu 4090").err.find("A100,H100,T4"), std::string::npos);
+}
+
 TEST_F(BenchTest, AGpusMemoryIsCountedAndItsGraphsAreLaunched) {
   const std::string settings = "md-gan-mnist-mlp --set world.workers=2 --set algorithm.batch_size=2";
   const json result = iteration(settings + " --device cuda-emulated --iterations 1");

@@ -103,12 +103,10 @@ class StyleGan2 : public Program {
     update(G, generator_loss.add(bce_with_logits(D(augment(generate())), 1)));
     if (world.every(kPathLengthEvery)) update(G, kPathLengthEvery * kPathLengthWeight * path_length_penalty());
 
-    const Value real = data.next().images, fake = generate().detach();
-    const std::vector<Value> logits = D.each({augment(real), augment(fake)});
-    update(D, discriminator_loss.add(bce_with_logits(logits[0], 1) + bce_with_logits(logits[1], 0)));
+    const Value real = data.next().images, real_logits = train_discriminator(real, generate().detach());
     if (world.every(kR1Every)) update(D, kR1Every * own.gamma / 2 * gradient_penalty(D(augment(real)), real, 0));
 
-    adapt_augmentation(logits[0]);
+    adapt_augmentation(real_logits);
     if (own.md_gan && world.every(own.swap_every)) world.exchange(D);
   }
 
@@ -121,6 +119,13 @@ class StyleGan2 : public Program {
     model.backward(loss);
     if (!own.md_gan) world.all_reduce(model);
     model.step();
+  }
+
+  // Takes a step on both batches. Returns the logits of the real one, detached so that the activations are freed.
+  Value train_discriminator(const Value& real, const Value& fake) {
+    const std::vector<Value> logits = D.each({augment(real), augment(fake)});
+    update(D, discriminator_loss.add(bce_with_logits(logits[0], 1) + bce_with_logits(logits[1], 0)));
+    return logits[0].detach();
   }
 
   // Returns the number of samples that the generator makes, so that each worker can get `each`.

@@ -1,4 +1,6 @@
 // Convolution dispatch: lists the candidate algorithms (implicit GEMM, im2col, cuDNN) for the autotuner.
+#include <tuple>
+
 #include "kernels/common/composite.h"
 #include "kernels/common/input_checks.h"
 #include "kernels/common/workspace.h"
@@ -20,9 +22,10 @@ std::vector<Algo> convolution_algos(Context& context, const ops::Convolution& op
                        // convolve_im2col() applies the epilogue of an input gradient itself.
                        if (op.direction != ops::Convolution::Direction::kInputGrad) launch(context, epilogue_of(op));
                      }});
-  for (const auto& [name, grouped] : {std::pair{"cudnn", false}, {"cudnn-grouped", true}})
+  for (const auto& [name, grouped, rank] :
+       {std::tuple{"cudnn", false, 0}, {"cudnn-2", false, 1}, {"cudnn-3", false, 2}, {"cudnn-grouped", true, 0}})
     if (context.autotuner().may_use(name))
-      if (const std::function<void()> convolve = context.cudnn().prepare(context, op, grouped))
+      if (const std::function<void()> convolve = context.cudnn().prepare(context, op, grouped, rank))
         algos.push_back({name, [&, convolve] {
                            convolve();
                            launch(context, epilogue_of(op));

@@ -32,7 +32,7 @@ std::string shape_of(const ops::Convolution& op) {
 
 std::string Cudnn::version() { return "no cuDNN"; }
 
-std::function<void()> Cudnn::prepare(Context&, const ops::Convolution&, bool) { return nullptr; }
+std::function<void()> Cudnn::prepare(Context&, const ops::Convolution&, bool, int) { return nullptr; }
 
 #else
 
@@ -52,8 +52,10 @@ void check(cudnnStatus_t status, const char* action) {
 /// cuDNN's legacy convolution API.
 class CudnnPlan {
  public:
-  /// Creates a plan. Returns null if cuDNN has no deterministic algorithm within `max_workspace` bytes.
-  static std::unique_ptr<CudnnPlan> make(cudnnHandle_t cudnn, const ops::Convolution& op, size_t max_workspace);
+  /// Creates a plan with number `rank`, from 0, of cuDNN's deterministic algorithms within `max_workspace` bytes.
+  /// Returns null if there are fewer.
+  static std::unique_ptr<CudnnPlan> make(cudnnHandle_t cudnn, const ops::Convolution& op, size_t max_workspace,
+                                         int rank);
   ~CudnnPlan();
   CudnnPlan(const CudnnPlan&) = delete;
   CudnnPlan& operator=(const CudnnPlan&) = delete;
@@ -66,24 +68,27 @@ class CudnnPlan {
 
  private:
   CudnnPlan() = default;
-  /// Asks cuDNN for its algorithms for this direction, and selects one with select_first(). Returns false if none fits.
+  /// Asks cuDNN for its algorithms for this direction, and selects one with select(). Returns false if none fits.
   bool choose(cudnnHandle_t cudnn, size_t max_workspace);
-  /// Selects the first algorithm in cuDNN's heuristic order that is deterministic, respects the precision and fits in
-  /// `max_workspace` bytes. Returns false if there is none.
+  /// Selects number `rank_` of the algorithms, in cuDNN's heuristic order, that are deterministic, respect the
+  /// precision and fit in `max_workspace` bytes. Returns false if there is none.
   template <class Performance, class WorkspaceOf>
-  bool select_first(const Performance* found, int count, size_t max_workspace, WorkspaceOf workspace_of);
+  bool select(const Performance* found, int count, size_t max_workspace, WorkspaceOf workspace_of);
 
   ops::Convolution::Direction direction_{};
   Precision precision_{};
   cudnnTensorDescriptor_t x_ = nullptr, y_ = nullptr;
   cudnnFilterDescriptor_t w_ = nullptr;
   cudnnConvolutionDescriptor_t convolution_ = nullptr;
+  int rank_ = 0;
   int algorithm_ = 0;
   size_t workspace_ = 0;
 };
 
-std::unique_ptr<CudnnPlan> CudnnPlan::make(cudnnHandle_t cudnn, const ops::Convolution& op, size_t max_workspace) {
+std::unique_ptr<CudnnPlan> CudnnPlan::make(cudnnHandle_t cudnn, const ops::Convolution& op, size_t max_workspace,
+                                           int rank) {
   std::unique_ptr<CudnnPlan> plan(new CudnnPlan);
+  plan->rank_ = rank;
   plan->direction_ = op.direction;
   plan->precision_ = op.precision;
   const auto to_int = [](int64_t n) { return static_cast<int>(n); };
@@ -118,8 +123,8 @@ CudnnPlan::~CudnnPlan() {
 }
 
 template <class Performance, class WorkspaceOf>
-bool CudnnPlan::select_first(const Performance* found, int count, size_t max_workspace, WorkspaceOf workspace_of) {
-  for (int i = 0; i < count; ++i) {
+bool CudnnPlan::select(const Performance* found, int count, size_t max_workspace, WorkspaceOf workspace_of) {
+  for (int i = 0, usable = 0; i < count; ++i) {
     if (found[i].status != CUDNN_STATUS_SUCCESS || found[i].determinism != CUDNN_DETERMINISTIC) continue;
     // Each algorithm comes with its math type. ALLOW_CONVERSION would round to 16 bits, so it is excluded.
     const cudnnMathType_t math = found[i].mathType;
@@ -132,6 +137,7 @@ bool CudnnPlan::select_first(const Performance* found, int count, size_t max_wor
       continue;
     }
     if (workspace_of(found[i].algo, &workspace_) != CUDNN_STATUS_SUCCESS || workspace_ > max_workspace) continue;
+    if (usable++ < rank_) continue;
     algorithm_ = static_cast<int>(found[i].algo);
     return true;
   }
@@ -146,7 +152,7 @@ bool CudnnPlan::choose(cudnnHandle_t cudnn, size_t max_workspace) {
       std::array<cudnnConvolutionFwdAlgoPerf_t, kRequested> found{};
       return cudnnGetConvolutionForwardAlgorithm_v7(cudnn, x_, w_, convolution_, y_, kRequested, &count,
                                                     found.data()) == CUDNN_STATUS_SUCCESS &&
-             select_first(found.data(), count, max_workspace, [&](cudnnConvolutionFwdAlgo_t algorithm, size_t* bytes) {
+             select(found.data(), count, max_workspace, [&](cudnnConvolutionFwdAlgo_t algorithm, size_t* bytes) {
                return cudnnGetConvolutionForwardWorkspaceSize(cudnn, x_, w_, convolution_, y_, algorithm, bytes);
              });
     }
@@ -154,21 +160,17 @@ bool CudnnPlan::choose(cudnnHandle_t cudnn, size_t max_workspace) {
       std::array<cudnnConvolutionBwdDataAlgoPerf_t, kRequested> found{};
       return cudnnGetConvolutionBackwardDataAlgorithm_v7(cudnn, w_, y_, convolution_, x_, kRequested, &count,
                                                          found.data()) == CUDNN_STATUS_SUCCESS &&
-             select_first(found.data(), count, max_workspace,
-                          [&](cudnnConvolutionBwdDataAlgo_t algorithm, size_t* bytes) {
-                            return cudnnGetConvolutionBackwardDataWorkspaceSize(cudnn, w_, y_, convolution_, x_,
-                                                                                algorithm, bytes);
-                          });
+             select(found.data(), count, max_workspace, [&](cudnnConvolutionBwdDataAlgo_t algorithm, size_t* bytes) {
+               return cudnnGetConvolutionBackwardDataWorkspaceSize(cudnn, w_, y_, convolution_, x_, algorithm, bytes);
+             });
     }
     case Direction::kWeightGrad: {
       std::array<cudnnConvolutionBwdFilterAlgoPerf_t, kRequested> found{};
       return cudnnGetConvolutionBackwardFilterAlgorithm_v7(cudnn, x_, y_, convolution_, w_, kRequested, &count,
                                                            found.data()) == CUDNN_STATUS_SUCCESS &&
-             select_first(found.data(), count, max_workspace,
-                          [&](cudnnConvolutionBwdFilterAlgo_t algorithm, size_t* bytes) {
-                            return cudnnGetConvolutionBackwardFilterWorkspaceSize(cudnn, x_, y_, convolution_, w_,
-                                                                                  algorithm, bytes);
-                          });
+             select(found.data(), count, max_workspace, [&](cudnnConvolutionBwdFilterAlgo_t algorithm, size_t* bytes) {
+               return cudnnGetConvolutionBackwardFilterWorkspaceSize(cudnn, x_, y_, convolution_, w_, algorithm, bytes);
+             });
     }
   }
   return false;
@@ -289,9 +291,9 @@ cudnnHandle_t create_handle(const Context& context) {
 }  // namespace
 
 struct Cudnn::State {
-  cudnnHandle_t handle = nullptr;  ///< null if cuDNN is unusable
-  size_t max_workspace = 0;        ///< bytes
-  std::map<std::string, std::unique_ptr<CudnnPlan>> plans;
+  cudnnHandle_t handle = nullptr;                                           ///< null if cuDNN is unusable
+  size_t max_workspace = 0;                                                 ///< bytes
+  std::map<std::pair<std::string, int>, std::unique_ptr<CudnnPlan>> plans;  ///< by shape and rank
 
   ~State() {
     if (handle) (void)cudnnDestroy(handle);
@@ -303,7 +305,7 @@ std::string Cudnn::version() {
   return fmt::format("cuDNN {}.{}.{}", version / major, version % major / 100, version % 100);
 }
 
-std::function<void()> Cudnn::prepare(Context& context, const ops::Convolution& op, bool grouped) {
+std::function<void()> Cudnn::prepare(Context& context, const ops::Convolution& op, bool grouped, int rank) {
   // cuDNN requires 16-byte alignment.
   const auto aligned = [](const StridedPtr<float>& block) {
     return reinterpret_cast<uintptr_t>(block.data) % 16 == 0 && block.stride % 4 == 0;
@@ -321,10 +323,10 @@ std::function<void()> Cudnn::prepare(Context& context, const ops::Convolution& o
   }
   if (!state_ || !state_->handle) return nullptr;
   const ops::Convolution call = grouped ? as_groups(op) : op;
-  const std::string shape = shape_of(call);
-  auto known = state_->plans.find(shape);
+  const std::pair key{shape_of(call), rank};
+  auto known = state_->plans.find(key);
   if (known == state_->plans.end() && !context.capturing)
-    known = state_->plans.emplace(shape, CudnnPlan::make(state_->handle, call, state_->max_workspace)).first;
+    known = state_->plans.emplace(key, CudnnPlan::make(state_->handle, call, state_->max_workspace, rank)).first;
   if (known == state_->plans.end() || !known->second) return nullptr;
   return [&context, &op, grouped, handle = state_->handle, plan = known->second.get()] {
     (grouped ? convolve_grouped : convolve_cudnn)(context, handle, *plan, op);

@@ -77,7 +77,7 @@ std::string reasons_text(const std::map<std::string, std::string>& reasons) {
 void check_algo_variable() {
   const std::string value = env_var("AGON_CUDA_ALGO");
   const std::string name = value.ends_with('!') ? value.substr(0, value.size() - 1) : value;
-  constexpr std::array kNames{"tiles", "cublas", "implicit", "im2col", "cudnn", "cudnn-grouped"};
+  constexpr std::array kNames{"tiles", "cublas", "implicit", "im2col", "cudnn", "cudnn-2", "cudnn-3", "cudnn-grouped"};
   if (!value.empty() && std::find(kNames.begin(), kNames.end(), name) == kNames.end())
     fail(ErrorCode::kUsage, "AGON_CUDA_ALGO is \"{}\", expected one of {}; unset it to use autotuning", value,
          fmt::join(kNames, ", "));

@@ -17,7 +17,7 @@ struct RejectedAlgos;
 
 /// Describes one of several interchangeable implementations of an operation.
 struct Algo {
-  std::string name;           ///< "tiles", "cublas", "implicit", "im2col", "cudnn" or "cudnn-grouped"
+  std::string name;           ///< such as "tiles" or "cudnn"; see check_algo_variable()
   std::function<void()> run;  ///< queues the operation
 };
 

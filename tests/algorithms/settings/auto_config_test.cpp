@@ -270,7 +270,7 @@ TEST(AutoConfig, R3gansBatchFitsIntoTheGpus) {
     EXPECT_GT(images_per_iteration(settings), std::exchange(images, images_per_iteration(settings)));
     EXPECT_EQ(settings.text("run.precision"), hardware.gpu.compute_capability == 90 ? "tf32" : "fp32");
     if (hardware.gpus > 1) continue;
-    EXPECT_EQ(memory_warning(settings, plan_memory(settings, photos, hardware.gpu), hardware.gpu), "");
+    EXPECT_EQ(memory_warning(settings, photos, hardware.gpu), "");
   }
   EXPECT_EQ(r3gan_for(1e6, photos, {4, h100}).raw("algorithm.data_parallel"), true);
 }

@@ -17,23 +17,24 @@ struct Control {
   /// Launches until the device is lost permanently; -1 means never and also repairs it. Initialized from
   /// $CUDA_EMULATION_LOSE_AFTER, for tests of whole programs.
   int64_t lose_after = -1;
-  size_t used_by_others = 0;          ///< bytes held by other processes
-  size_t max_pinned = SIZE_MAX;       ///< bytes of the largest block that cudaHostAlloc() grants
-  int driver = 13000;                 ///< newest CUDA version that the driver supports; 0 means no driver
-  bool has_kernel_image = true;       ///< false emulates a plugin compiled for another GPU
-  int next_error = 0;                 ///< cudaError_t that the next runtime call returns, if not 0
-  int cudnn_version = 91900;          ///< 0 makes cudnnCreate() fail
-  int nccl_version = 22809;           ///< calls that this version lacks abort the process
-  int cudnn_cuda_version = 13000;     ///< CUDA version that cuDNN was built for
-  bool cudnn_accepts_tensors = true;  ///< false makes cuDNN reject every tensor descriptor
-  size_t cudnn_workspace = 0;         ///< bytes that cuDNN needs; 0: those of x, and at least 4 KiB
-  float cudnn_factor = 1;             ///< multiplies cuDNN's results
-  float blas_factor = 1;              ///< multiplies cuBLAS's results
-  int64_t nccl_corrupts_after = -1;   ///< messages until one arrives with a wrong byte; -1 means never
-  bool captures_succeed = true;       ///< false invalidates every graph capture
-  bool event_queries_return = true;   ///< false: cudaEventQuery() hangs
-  bool nccl_connects = true;          ///< false: ncclCommInitRankConfig() never completes
-  bool nccl_delivers = true;          ///< false: transfers never complete; initialized from $CUDA_EMULATION_NCCL_HANGS
+  size_t used_by_others = 0;             ///< bytes held by other processes
+  size_t max_pinned = SIZE_MAX;          ///< bytes of the largest block that cudaHostAlloc() grants
+  int driver = 13000;                    ///< newest CUDA version that the driver supports; 0 means no driver
+  bool has_kernel_image = true;          ///< false emulates a plugin compiled for another GPU
+  int next_error = 0;                    ///< cudaError_t that the next runtime call returns, if not 0
+  int cudnn_version = 91900;             ///< 0 makes cudnnCreate() fail
+  int nccl_version = 22809;              ///< calls that this version lacks abort the process
+  int cudnn_cuda_version = 13000;        ///< CUDA version that cuDNN was built for
+  bool cudnn_accepts_tensors = true;     ///< false makes cuDNN reject every tensor descriptor
+  bool cudnn_has_second_choice = false;  ///< true makes cuDNN list two usable algorithms
+  size_t cudnn_workspace = 0;            ///< bytes that cuDNN needs; 0: those of x, and at least 4 KiB
+  float cudnn_factor = 1;                ///< multiplies cuDNN's results
+  float blas_factor = 1;                 ///< multiplies cuBLAS's results
+  int64_t nccl_corrupts_after = -1;      ///< messages until one arrives with a wrong byte; -1 means never
+  bool captures_succeed = true;          ///< false invalidates every graph capture
+  bool event_queries_return = true;      ///< false: cudaEventQuery() hangs
+  bool nccl_connects = true;             ///< false: ncclCommInitRankConfig() never completes
+  bool nccl_delivers = true;  ///< false: transfers never complete; initialized from $CUDA_EMULATION_NCCL_HANGS
   /// If false, kernels are queued and counted but not run, copies above 1 MiB give zeros, and the GPU has the memory of
   /// an H200. Initialized from $CUDA_EMULATION_COMPUTES (0 or 1).
   bool computes = true;

@@ -75,12 +75,13 @@ template <class Performance, class Algorithm>
 cudnnStatus_t offer(bool fitting, cudnnMathType_t math, int asked, int* count, Performance* found, Algorithm fast,
                     Algorithm deterministic) {
   if (!fitting) return CUDNN_STATUS_BAD_PARAM;
-  if (asked < 3) return CUDNN_STATUS_NOT_SUPPORTED;
+  if (asked < 4) return CUDNN_STATUS_NOT_SUPPORTED;
   const cudnnMathType_t own = math == CUDNN_FMA_MATH ? CUDNN_FMA_MATH : CUDNN_TENSOR_OP_MATH;
   found[0] = {fast, CUDNN_STATUS_SUCCESS, 1.f, 0, CUDNN_NON_DETERMINISTIC, own};
   found[1] = {deterministic, CUDNN_STATUS_SUCCESS, 2.f, 0, CUDNN_DETERMINISTIC, CUDNN_TENSOR_OP_MATH_ALLOW_CONVERSION};
   found[2] = {deterministic, CUDNN_STATUS_SUCCESS, 3.f, 0, CUDNN_DETERMINISTIC, own};
-  *count = 3;
+  found[3] = found[2];
+  *count = cuda_emulation_control()->cudnn_has_second_choice ? 4 : 3;
   return CUDNN_STATUS_SUCCESS;
 }
 

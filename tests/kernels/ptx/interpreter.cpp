@@ -98,6 +98,7 @@ void Interpreter::run_first_path(Warp& warp) {
   int others = warp.ready.empty() ? std::numeric_limits<int>::max() : warp.ready.begin()->first;
   while (lanes != 0 && next < others) {
     const Instruction& instruction = kernel_->code[next++];
+    executed_ += instruction.is_issued;
     const Mask active = lanes & guarded_lanes(instruction, warp.registers);
     if (active == 0) continue;
     switch (instruction.kind) {

@@ -16,6 +16,8 @@ class Interpreter {
   /// Runs a launch. Returns the number of blocks in which at least two warps accessed global memory, which tells
   /// whether the launch could have shown a race. Throws Error, with the instruction and the block, if a check fails.
   int64_t run(const Kernel& kernel, dim3 grid, dim3 block, const Arguments& arguments);
+  /// Returns how many instructions all warps have executed so far, counting those with Instruction::is_issued.
+  int64_t executed() const { return executed_; }
 
  private:
   /// Maps the index of an instruction to the lanes that continue there.
@@ -36,6 +38,7 @@ class Interpreter {
   void shuffle(Warp& warp);
   bool release_barrier();
 
+  int64_t executed_ = 0;
   const Kernel* kernel_ = nullptr;
   const Instruction* instruction_ = nullptr;  // for error messages
   Memory memory_;

@@ -112,6 +112,9 @@ class Loader {
     const std::string_view opcode = statement.opcode, name = opcode.substr(0, opcode.find('.'));
     const std::vector<Operand>& operands = statement.operands;
     Instruction instruction{.negated = statement.negated, .text = statement.text};
+    const bool loads_constant = statement.opcode.starts_with("ld.param") && !statement.text.contains("[%");
+    instruction.is_issued =
+        !loads_constant && !statement.opcode.starts_with("mov") && !statement.opcode.starts_with("cvta");
     if (!statement.guard.empty()) instruction.guard = register_of(statement.guard, scope);
 
     if (name == "call" && statement.guard.empty()) return inline_call(operands, scope);

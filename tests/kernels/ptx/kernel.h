@@ -52,6 +52,8 @@ struct Instruction {
   Operands operands{};            ///< kMemory: all but the address; kShuffle: d, p, a, b, c, membermask
   Access access;                  ///< kMemory
   std::string_view text;          ///< for error messages
+  /// False for copies, address conversions and loads of parameters, most of which ptxas turns into operands.
+  bool is_issued = true;
 };
 
 /// Numbers the special registers, which come first. Each has the components x, y and z.

@@ -91,6 +91,8 @@ cudaError_t launch(const cudaLaunchConfig_t& config, Entry& entry, void** values
 
 extern "C" {
 
+int64_t ptx_executed_instructions() { return ptx::registry().interpreter.executed(); }
+
 void** __cudaRegisterFatBinary(void* wrapper) {
   ptx::Module& module =
       ptx::registry().modules.emplace_back(ptx::or_abort([&] { return ptx::parse(ptx::find_ptx(wrapper)); }));

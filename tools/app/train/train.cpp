@@ -361,9 +361,8 @@ PlanResult plan_run(const SettingsArguments& arguments, const Frontend& frontend
   const Settings settings = final_settings(run, shape, *local_communicator());
   nlohmann::json result = plan(settings, shape);
   const DeviceProperties device = open_device(config_of(settings).run.device, 1)->properties();
-  const nlohmann::json memory = plan_memory(settings, shape, device);
-  result["memory"].update(memory);
-  if (const std::string warning = memory_warning(settings, memory, device); !warning.empty())
+  result["memory"].update(plan_memory(settings, shape, device));
+  if (const std::string warning = memory_warning(settings, shape, device); !warning.empty())
     frontend.print("warning: {}\n", warning);
   for (const std::string& warning : auto_config_warnings(settings, shape)) frontend.print("warning: {}\n", warning);
   return {settings, result};
@@ -384,8 +383,8 @@ TrainResult train(const TrainArguments& arguments, Frontend& frontend) {
 
   // Choose everything that the settings leave open.
   const DataShape shape = shape_of(data);
-  const Settings open = std::exchange(run.settings, final_settings(run, shape, *frontend.processes));
-  if (needs_auto_config(open)) warn_about_memory(run.settings, shape, *frontend.processes);
+  run.settings = final_settings(run, shape, *frontend.processes);
+  warn_about_memory(run.settings, shape, *frontend.processes);
 
   // Train. From here on, the settings are only read.
   return train_and_report(run, data, frontend);

@@ -89,8 +89,9 @@ if peers:
           [[what, *(f"{modes[mode]:.0f}" if mode in modes else "-" for mode in MODES)] for what, modes in peers.items()])
 
 if stylegan2 := rows("stylegan2.jsonl"):
-    table(["256 pixels, 4 workers with 8 images each", "ms/iteration", "s for 1,000 images"],
-          [[name, f"{1000 * row['seconds']:.1f}", f"{1000 * row['seconds'] / 32:.2f}"] for name, row in stylegan2.items()])
+    table(["256 pixels, 4 workers with 8 images each", "ms/iteration", "s for 1,000 images", "forecast, ms/iteration"],
+          [[name, f"{1000 * row['seconds']:.1f}", f"{1000 * row['seconds'] / 32:.2f}",
+            ", ".join(f"{gpu} {1000 * seconds:.1f}" for gpu, seconds in row["forecast"].items())] for name, row in stylegan2.items()])
 
 if runs:
     table(["`agon train`", "workers", "iterations", "training, s", "evaluation, s", "scores"],
