@@ -24,6 +24,7 @@ set(AGON_NN_SOURCES
     engine/nn/graph/init.cpp
     engine/nn/graph/layer.cpp
     engine/nn/graph/layer_spec.cpp
+    engine/nn/graph/loss_scaling.cpp
     engine/nn/graph/math.cpp
     engine/nn/graph/model_file.cpp
     engine/nn/graph/model_hub.cpp

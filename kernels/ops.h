@@ -796,7 +796,7 @@ struct DenseStep {
   StridedPtr<const float> dy;              ///< [R, rows, out]
   StridedPtr<const float> dbias;           ///< [R, out], optional: gradient of the biases, which are then updated too
   Optimizer optimizer;                     ///< its w is [R, in, out], followed by the `out` biases
-  Precision precision = Precision::kFp32;  ///< rounding of the operands
+  Precision precision = Precision::kFp32;  ///< rounding of the operands; fp16 means fp32
   bool intra_op = false;                   ///< intra-op parallelism
   bool operator==(const DenseStep&) const = default;
 };

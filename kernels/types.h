@@ -9,7 +9,8 @@ namespace agon {
 enum class Precision {
   kFp32,     ///< no rounding
   kTf32,     ///< 10 mantissa bits on tensor cores; fp32 elsewhere
-  kBf16,     ///< bfloat16, round to nearest even, on the CPU; tf32 on a GPU
+  kBf16,     ///< bfloat16, round to nearest even, on the CPU and in cuBLAS; tf32 in cuDNN
+  kFp16,     ///< half precision in cuBLAS and cuDNN, which the CPU imitates; gradients are scaled into its range
   kDefault,  ///< in ModelOptions: that of the World, which a Program takes from run.precision
 };
 

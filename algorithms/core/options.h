@@ -20,7 +20,7 @@ namespace detail {
 
 /// Lists the values of run.precision.
 inline constexpr Choice<Precision> kPrecisionChoices[] = {
-    {"fp32", Precision::kFp32}, {"tf32", Precision::kTf32}, {"bf16", Precision::kBf16}};
+    {"fp32", Precision::kFp32}, {"tf32", Precision::kTf32}, {"bf16", Precision::kBf16}, {"fp16", Precision::kFp16}};
 
 /// Lists the values of generator.init and discriminator.init.
 inline constexpr Choice<Init> kInitChoices[] = {
@@ -85,7 +85,8 @@ struct RunConfig {
         keys.choice("run.precision", "fp32", detail::kPrecisionChoices,
                     "Precision of the matrix multiplications in dense and convolution layers. tf32 means fp32 except "
                     "on GPUs from compute capability 8.0, where automatic settings choose it, and it is the default of "
-                    "your own programs; bf16 is for CPUs and means tf32 on GPUs.");
+                    "your own programs. bf16 is for CPUs, and for dense layers on those GPUs. fp16 is for GPUs, with "
+                    "automatic loss scaling; a CPU only imitates it.");
     int64_t threads = keys.integer("run.threads", 0, {0, 4096},
                                    "Number of CPU threads; 0 uses all cores. Results do not depend on it.");
     nlohmann::json plugins = keys.list(

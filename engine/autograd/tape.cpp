@@ -239,6 +239,7 @@ Tape::Tape(std::shared_ptr<Device> device, int64_t replicas, bool intra_op, cons
 // Among the free blocks of up to twice the requested size, takes the oldest (lowest index) rather than the smallest, so
 // that the second iteration gets the same addresses as the first.
 size_t Tape::take_block(int64_t floats) {
+  constexpr int64_t kLarge = 1 << 20;  // floats
   const auto smallest = free_.lower_bound({floats, 0});
   auto oldest = free_.end();
   // free_ is sorted by (size, index), so it suffices to visit the first block of each size.
@@ -248,8 +249,9 @@ size_t Tape::take_block(int64_t floats) {
   if (oldest != free_.end()) return free_.extract(oldest).value().second;
   // If a free block is less than 10% too small, the value is probably growing, as by repeated cat(): reserve 50% more.
   const bool grows = smallest != free_.begin() && 10 * std::prev(smallest)->first > 9 * floats;
-  // A large block that is a bit too small is replaced, so that the passes of different models share their memory.
-  constexpr int64_t kLarge = 1 << 20;  // floats
+  // The passes of different models share their memory: a large block may fit more loosely, or be replaced if too small.
+  if (floats >= kLarge && smallest != free_.end() && smallest->first <= 4 * floats)
+    return free_.extract(smallest).value().second;
   if (floats >= kLarge && !grows && smallest != free_.begin() && 2 * std::prev(smallest)->first >= floats) {
     const size_t index = free_.extract(std::prev(smallest)).value().second;
     blocks_[index] = {floats};

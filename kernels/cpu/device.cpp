@@ -13,6 +13,7 @@
 #include "kernels/common/deferred_error.h"
 #include "kernels/common/elementwise_chain.h"
 #include "kernels/common/input_checks.h"
+#include "kernels/cpu/fp16.h"
 #include "kernels/cpu/gemm/amx.h"
 #include "kernels/cpu/open.h"
 #include "kernels/cpu/operations.h"
@@ -116,7 +117,7 @@ class CpuDevice final : public Device {
   void synchronize() override { flush(); }
 
 #define AGON_DEFINE(Operation) \
-  void run(const ops::Operation& operation) override { add(as_computed(operation)); }
+  void run(const ops::Operation& operation) override { add(operation); }
   AGON_OPERATIONS(AGON_DEFINE)
 #undef AGON_DEFINE
 
@@ -125,7 +126,9 @@ class CpuDevice final : public Device {
   void add(const Op& op) {
     deferred_.rethrow();
     if constexpr (requires { op.derivative; }) check_derivative(op);
-    chains_.add(op, [&](const auto& due) { cpu::enqueue(stream_, due); });
+    if constexpr (requires { op.precision; } && !std::is_same_v<Op, ops::DenseStep>)
+      if (op.precision == Precision::kFp16) return cpu::run_in_fp16(complete_stream(), op);
+    chains_.add(as_computed(op), [&](const auto& due) { cpu::enqueue(stream_, due); });
   }
   /// Returns the stream, with all operations so far in it.
   cpu::Stream& complete_stream() {

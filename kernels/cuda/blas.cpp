@@ -7,14 +7,26 @@
 
 namespace agon::cuda {
 
+namespace {
+
+/// Returns the type with which cuBLAS rounds fp32 operands, and accumulates in fp32.
+cublasComputeType_t compute_type(Precision precision, int compute_capability) {
+  constexpr int kAmpere = 80;
+  if (precision == Precision::kTf32) return CUBLAS_COMPUTE_32F_FAST_TF32;
+  if (precision == Precision::kFp16) return CUBLAS_COMPUTE_32F_FAST_16F;
+  return precision == Precision::kBf16 && compute_capability >= kAmpere ? CUBLAS_COMPUTE_32F_FAST_16BF
+                                                                        : CUBLAS_COMPUTE_32F;
+}
+
+}  // namespace
+
 void blas_gemm(Context& context, const ops::Gemm& p) {
   if (p.replicas == 0 || p.m == 0 || p.n == 0) return;
   for (const int64_t size : {p.m, p.n, p.k})
     if (size > INT32_MAX)
       fail(ErrorCode::kRun, "a matrix has {} rows or columns, expected at most {}", size, INT32_MAX);
   const float one = 1.f, beta = p.accumulate ? 1.f : 0.f;
-  const cublasComputeType_t compute =
-      p.precision == Precision::kTf32 ? CUBLAS_COMPUTE_32F_FAST_TF32 : CUBLAS_COMPUTE_32F;
+  const cublasComputeType_t compute = compute_type(p.precision, context.compute_capability());
   constexpr int64_t kMaxBatch = 1 << 15;
   // cuBLAS is column-major, so this call computes C^T = B^T A^T: b comes before a, and n before m.
   for (int64_t first = 0; first < p.replicas; first += kMaxBatch)

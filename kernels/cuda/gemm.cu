@@ -53,7 +53,7 @@ void gemm_tiles(Context& context, const ops::Gemm& op, int64_t batch = 1) {
 std::string shape_of(const ops::Gemm& op) {
   return "gemm R" + std::to_string(op.replicas) + " " + std::to_string(op.m) + "x" + std::to_string(op.n) + "x" +
          std::to_string(op.k) + (op.transpose_a ? " t" : " n") + (op.transpose_b ? "t " : "n ") +
-         (op.precision == Precision::kTf32 ? "tf32" : "fp32") + (op.accumulate ? " added" : "");
+         precision_name(op.precision) + (op.accumulate ? " added" : "");
 }
 
 }  // namespace

@@ -942,13 +942,13 @@ TEST_F(AutotunerTest, FallsBackWhenCudnnIsUnavailable) {
   refuses({.cudnn_cuda_version = 12080});
 }
 
-/// Returns a dot product of 36 ones with 1 + 2^-12, computed by `algo` as a convolution or as a GEMM.
-float sum_by(const char* algo, bool convolution, Precision precision) {
+/// Returns a dot product of 36 ones with `value`, computed by `algo` as a convolution or as a GEMM.
+float sum_by(const char* algo, bool convolution, Precision precision, float value = 1.f + 1.f / 4096) {
   constexpr int64_t kTerms = 3 * 3 * 4;
   setenv("AGON_CUDA_ALGO", algo, 1);
   const auto device = open_device(kEmulated);
   Buffer<float> x(device, 4 * kTerms), w(device, 4 * kTerms), y(device, 4 * 4);
-  device->run(ops::Fill{1, x.size(), {x.data(), 0}, 1.f + 1.f / 4096});
+  device->run(ops::Fill{1, x.size(), {x.data(), 0}, value});
   device->run(ops::Fill{1, w.size(), {w.data(), 0}, 1.f});
   if (convolution)
     device->run(convolution_of(4, 3, x, w, y, precision));
@@ -964,7 +964,7 @@ float sum_by(const char* algo, bool convolution, Precision precision) {
   return y.host().front();
 }
 
-TEST_F(AutotunerTest, OnlyTf32IsRoundedToTf32) {
+TEST_F(AutotunerTest, TheLibrariesRoundToTheGivenPrecisionOnly) {
   struct Row {
     const char* algo;
     bool convolution, uses_tensor_cores;
@@ -978,9 +978,17 @@ TEST_F(AutotunerTest, OnlyTf32IsRoundedToTf32) {
     const float exact = 36.f + 36.f / 4096, rounded = 36.f;
     EXPECT_EQ(sum_by(algo, convolution, Precision::kFp32), exact);
     EXPECT_EQ(sum_by(algo, convolution, Precision::kTf32), uses_tensor_cores ? rounded : exact);
-    EXPECT_EQ(sum_by(algo, convolution, Precision::kBf16), uses_tensor_cores ? rounded : exact) << "it means tf32";
+    EXPECT_EQ(sum_by(algo, convolution, Precision::kBf16), uses_tensor_cores ? rounded : exact);
+    constexpr float kBeyondFp16 = 1 << 17, kBeyondBf16 = 1 + 1.f / 512;
+    for (const Precision wide : {Precision::kFp32, Precision::kTf32, Precision::kBf16})
+      EXPECT_EQ(sum_by(algo, convolution, wide, kBeyondFp16), 36 * kBeyondFp16);
+    EXPECT_EQ(std::isinf(sum_by(algo, convolution, Precision::kFp16, kBeyondFp16)), uses_tensor_cores);
+    const bool uses_cublas = uses_tensor_cores && algo != std::string("cudnn!");
+    EXPECT_EQ(sum_by(algo, convolution, Precision::kBf16, kBeyondBf16), uses_cublas ? 36 : 36 * kBeyondBf16);
     control().compute_capability = 75;
     EXPECT_EQ(sum_by(algo, convolution, Precision::kTf32), exact) << "a T4 has no tf32";
+    EXPECT_EQ(sum_by(algo, convolution, Precision::kBf16), exact);
+    EXPECT_EQ(sum_by(algo, convolution, Precision::kFp16), uses_tensor_cores ? rounded : exact);
     control().compute_capability = 90;
   }
 }

@@ -90,6 +90,10 @@ void expect_bitwise_equal(const Operand& a, const Operand& b) {
 }
 
 double operand_value(float value, Precision precision) {
+  if (precision == Precision::kFp16) {  // 11 significant bits, and no steps below 2^-24
+    const double step = std::ldexp(1., std::max(std::ilogb(value), -14) - 10);
+    return std::nearbyint(value / step) * step;
+  }
   if (precision != Precision::kBf16) return value;
   uint32_t bits;  // rounded to the nearest bfloat16, ties to even
   std::memcpy(&bits, &value, sizeof bits);
@@ -608,7 +612,7 @@ TEST(Tf32, IsFp32OnTheCpu) {
 std::string row_name(std::string name, const std::string& kind, Precision precision, bool intra_op, int64_t products) {
   constexpr int64_t kLarge = 2'000'000;
   std::replace(name.begin(), name.end(), ' ', '_');
-  const char* const precisions[] = {"_fp32", "_tf32", "_bf16"};
+  const char* const precisions[] = {"_fp32", "_tf32", "_bf16", "_fp16"};
   return name + "_" + kind + precisions[static_cast<int>(precision)] + (intra_op ? "_split" : "") +
          (products > kLarge ? "_large" : "");
 }
@@ -628,8 +632,8 @@ std::string convolution_name(const testing::TestParamInfo<ConvRow>& info) {
 
 // `intra_op` affects only the CPU.
 const auto kSplits = testing::ValuesIn(testing_cpu() ? std::vector<bool>{false, true} : std::vector<bool>{false});
-const auto kPrecisions = testing::ValuesIn(  // A GPU has no bf16.
-    testing_cpu() ? std::vector{Precision::kFp32, Precision::kBf16} : std::vector{Precision::kFp32});
+const auto kPrecisions = testing::ValuesIn(  // On a GPU, only some algorithms round to 16 bits.
+    testing_cpu() ? std::vector{Precision::kFp32, Precision::kBf16, Precision::kFp16} : std::vector{Precision::kFp32});
 const auto kKinds = testing::Values(Kind::kNN, Kind::kNT, Kind::kTN, Kind::kTT);
 const auto kDirections = testing::Values(Direction::kForward, Direction::kInputGrad, Direction::kWeightGrad);
 

@@ -33,7 +33,7 @@ struct Work {
 /// Holds the measured peak rates of a device, for the roofline model (Williams, Waterman and Patterson 2009).
 struct Roofline {
   double bytes_per_second = 0;      ///< Memory bandwidth on a buffer that exceeds the caches.
-  double flops_per_second[3] = {};  ///< Rate of a square GEMM, indexed by Precision.
+  double flops_per_second[4] = {};  ///< Rate of a square GEMM, indexed by Precision.
   double launch_seconds = 0;        ///< Launch overhead of a CUDA graph; 0 on the CPU.
 
   /// Returns the lower bound max(bytes / bandwidth, FLOPs / GEMM rate), in seconds.

@@ -27,16 +27,18 @@ struct GpuModel {
   DeviceProperties properties;
   double fp32_flops;    ///< per second
   double tf32_flops;    ///< per second; 0 without tensor cores for it
+  double fp16_flops;    ///< per second
   double bytes;         ///< per second
   double node_seconds;  ///< assumed, for each node of a CUDA graph
 };
 
-const std::map<std::string, GpuModel> kGpus{{"T4", {{40, 75, int64_t{15} << 30}, 8.1e12, 0, 320e9, 3e-6}},
-                                            {"A100", {{108, 80, int64_t{40} << 30}, 19.5e12, 156e12, 1555e9, 2.5e-6}},
-                                            {"H100", {{132, 90, int64_t{80} << 30}, 67e12, 495e12, 3350e9, 2e-6}}};
+const std::map<std::string, GpuModel> kGpus{
+    {"T4", {{40, 75, int64_t{15} << 30}, 8.1e12, 0, 65e12, 320e9, 3e-6}},
+    {"A100", {{108, 80, int64_t{40} << 30}, 19.5e12, 156e12, 312e12, 1555e9, 2.5e-6}},
+    {"H100", {{132, 90, int64_t{80} << 30}, 67e12, 495e12, 989e12, 3350e9, 2e-6}}};
 
 // The assumed fractions of the peaks that kernels reach.
-constexpr double kFp32Efficiency = 0.6, kTf32Efficiency = 0.45, kMemoryEfficiency = 0.8;
+constexpr double kFp32Efficiency = 0.6, kTensorEfficiency = 0.45, kMemoryEfficiency = 0.8;
 
 /// Holds the sums over the operations of one kind.
 struct Counts {
@@ -107,8 +109,11 @@ class GpuCounter final : public ForwardingDevice<GpuCounter> {
 
  private:
   void add(const std::string& name, const Cost& cost, Precision precision = Precision::kFp32) {
-    const bool uses_tensor_cores = precision != Precision::kFp32 && gpu_.tf32_flops > 0;
-    const double rate = uses_tensor_cores ? kTf32Efficiency * gpu_.tf32_flops : kFp32Efficiency * gpu_.fp32_flops;
+    double tensor_peak = precision == Precision::kFp32 ? 0 : gpu_.tf32_flops;
+    if (precision == Precision::kFp16 || (precision == Precision::kBf16 && tensor_peak > 0))
+      tensor_peak = gpu_.fp16_flops;
+    const bool uses_tensor_cores = tensor_peak > 0;
+    const double rate = uses_tensor_cores ? kTensorEfficiency * tensor_peak : kFp32Efficiency * gpu_.fp32_flops;
     const auto nodes = static_cast<double>(cost.launches);
     by_operation[name].add(
         {nodes, cost.flops, uses_tensor_cores ? cost.flops : 0, cost.bytes,
@@ -136,6 +141,7 @@ class GpuCounter final : public ForwardingDevice<GpuCounter> {
     Cost product = cost(op);
     if (!workspace::is_pointwise(op)) {  // cuDNN takes one replica at a time, and another layout of the weights.
       product.launches = op.replicas;
+      if (op.precision == Precision::kBf16) op.precision = Precision::kTf32;
       const int64_t rows = op.kernel.area() * op.in_channels / op.groups;
       add("Transpose of weights", cost(ops::Transpose{op.replicas, 1, rows, op.out_channels, op.w, op.w}));
     }

@@ -51,8 +51,9 @@ Bench open_bench(const std::string& name, RowOptions& options) {
   benchmark::AddCustomContext(bench.device->name(), bench.device->description());
   benchmark::AddCustomContext(
       bench.device->name() + " roofline",
-      fmt::format("memory {:.1f} GB/s; GEMM fp32 {:.0f}, tf32 {:.0f}, bf16 {:.0f} GFLOP/s", r.bytes_per_second * 1e-9,
-                  r.flops_per_second[0] * 1e-9, r.flops_per_second[1] * 1e-9, r.flops_per_second[2] * 1e-9));
+      fmt::format("memory {:.1f} GB/s; GEMM fp32 {:.0f}, tf32 {:.0f}, bf16 {:.0f}, fp16 {:.0f} GFLOP/s",
+                  r.bytes_per_second * 1e-9, r.flops_per_second[0] * 1e-9, r.flops_per_second[1] * 1e-9,
+                  r.flops_per_second[2] * 1e-9, r.flops_per_second[3] * 1e-9));
   return bench;
 }
 
@@ -232,7 +233,7 @@ int run(int argc, char** argv, RowOptions& options) {
       ->check(CLI::Range(1, 1 << 20));
   app.add_option("--precision", precisions, "Precisions of these layers (default: fp32)")
       ->delimiter(',')
-      ->check(CLI::IsMember({"fp32", "tf32", "bf16"}));
+      ->check(CLI::IsMember({"fp32", "tf32", "bf16", "fp16"}));
   app.add_option("--benchmark_min_time", options.seconds, "Seconds per repetition (default: 0.02)");
   app.add_flag("--cold", options.cold, "Evict the caches before each call of a kernel");
   app.add_flag("!--no-check", options.check, "Do not check the outputs");

@@ -244,6 +244,7 @@ ops::Convolution layer_as_convolution(const LayerShape& s, int64_t R, const std:
   shape.precision = Precision::kFp32;
   if (precision == "tf32") shape.precision = Precision::kTf32;
   if (precision == "bf16") shape.precision = Precision::kBf16;
+  if (precision == "fp16") shape.precision = Precision::kFp16;
   shape.intra_op = R == 1;
   shape.groups = s.groups;
   return shape;

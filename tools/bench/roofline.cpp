@@ -56,10 +56,9 @@ Roofline measure_roofline(Device& device) {
   const StridedPtr<float> a = arena.floats(1, n * n);
   const StridedPtr<float> b = arena.floats(1, n * n);
   const StridedPtr<float> c = arena.floats(1, n * n);
-  for (const Precision precision : {Precision::kFp32, Precision::kTf32, Precision::kBf16}) {
-    const Precision used = precision == Precision::kBf16 && !cpu ? Precision::kTf32 : precision;
+  for (const Precision precision : {Precision::kFp32, Precision::kTf32, Precision::kBf16, Precision::kFp16}) {
     const ops::Gemm gemm{
-        .replicas = 1, .m = n, .n = n, .k = n, .a = a, .b = b, .c = c, .precision = used, .intra_op = true};
+        .replicas = 1, .m = n, .n = n, .k = n, .a = a, .b = b, .c = c, .precision = precision, .intra_op = true};
     const double seconds = best_seconds(
         device, [&] { device.run(gemm); }, 1);
     const double flops = 2. * static_cast<double>(n) * static_cast<double>(n) * static_cast<double>(n);

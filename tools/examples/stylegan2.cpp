@@ -103,7 +103,8 @@ class StyleGan2 : public Program {
     update(G, generator_loss.add(bce_with_logits(D(augment(generate())), 1)));
     if (world.every(kPathLengthEvery)) update(G, kPathLengthEvery * kPathLengthWeight * path_length_penalty());
 
-    const Value real = data.next().images, real_logits = train_discriminator(real, generate().detach());
+    const Value real = data.next().images, fake = generate().detach();
+    const Value real_logits = train_discriminator(real, fake);
     if (world.every(kR1Every)) update(D, kR1Every * own.gamma / 2 * gradient_penalty(D(augment(real)), real, 0));
 
     adapt_augmentation(real_logits);

@@ -6,6 +6,7 @@
 
 #include "engine/nn/graph/executor.h"
 #include "engine/nn/graph/init.h"
+#include "engine/nn/graph/loss_scaling.h"
 #include "engine/sim/cost_trace.h"
 #include "kernels/runtime/counting_device.h"
 
@@ -254,7 +255,7 @@ Tensor BatchedModel::backward(const Tensor& dy, Grads wanted) {
   check_output_gradient(dy);
   input_gradients_ = executor().backward({dy}, wanted, [&](const Network::Node& node, LayerContext& c) {
     if (wanted != Grads::kInput) c.gradients = node.gradient_views(gradients(), {0, network_->parameters()});
-    node.layer->backward(c);
+    run_backward(node, c);
   });
   return input_gradients_.front();
 }

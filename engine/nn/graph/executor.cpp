@@ -4,6 +4,8 @@
 #include <numeric>
 #include <utility>
 
+#include "engine/nn/graph/loss_scaling.h"
+
 namespace agon {
 namespace {
 
@@ -278,7 +280,7 @@ void Executor::forward(const std::function<void(const Network::Node&, LayerConte
     if (primal) {
       const LayerContext original = primal->context(step);
       c.primal = &original;
-      step.layer->jvp(c);
+      run_jvp(step, c);
     } else if (run) {
       run(step, c);
     } else {
@@ -405,7 +407,7 @@ Executor::Curvatures Executor::double_backward(const Math& math, Grads wanted,
       // A bias does not occur in the Jacobian, so it gets no gradient here.
       for (size_t p = 0; p < c.gradients.size(); ++p)
         if (node.parameters[p].is_additive()) c.gradients[p] = {};
-      node.layer->double_backward(c);
+      run_double_backward(node, c);
     });
   });
   return curvatures;
@@ -414,7 +416,7 @@ Executor::Curvatures Executor::double_backward(const Math& math, Grads wanted,
 std::vector<Tensor> Executor::backward_with(const Curvatures& curvatures, Grads wanted,
                                             const WithGradients& with_gradients) const {
   return backward({}, wanted, [&](const Network::Node& node, LayerContext& c) {
-    with_gradients(node, c, [&] { node.layer->backward(c); });
+    with_gradients(node, c, [&] { run_backward(node, c); });
     for (size_t i = 0; i < c.dinputs.size() && curvatures.contains(&node); ++i)
       if (c.dinputs[i]) c.math().add(c.dinputs[i], curvatures.at(&node)[i]);
   });

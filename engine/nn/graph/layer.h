@@ -196,6 +196,9 @@ struct LayerTraits {
   bool input_embedding = false;   ///< if first in a list, its state_dict name is "embedding" and not an index
   std::optional<std::pair<Activation, float>> activation = {};  ///< set for an activation layer; with its slope
   std::optional<LayerGeometry> geometry = {};                   ///< of a linear or convolution layer
+  /// True if a layer without a geometry passes LayerContext::precision to a product. In fp16, it then gets loss
+  /// scaling.
+  bool has_products = false;
 
   // Optimizations.
 

@@ -16,6 +16,11 @@ class MatMul final : public BilinearLayer {
   MatMul(const Shape& b, bool transposed) : b_(b), transposed_(transposed) {}
 
   Shape output(const Shape& a) const override { return {a.height, a.width, transposed_ ? b_.width : b_.channels}; }
+  LayerTraits traits(const Shape& a) const override {
+    LayerTraits traits = BilinearLayer::traits(a);
+    traits.has_products = true;
+    return traits;
+  }
   void backward(const LayerContext& c) const override {
     const Tensor& a = c.inputs[0];
     const Tensor& b = c.inputs[1];

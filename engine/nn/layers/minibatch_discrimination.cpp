@@ -121,6 +121,10 @@ class MinibatchDiscrimination final : public Layer {
     return View(y.block(), {c.groups, c.batch / c.groups, 1, y.row_size(), 1}).narrow(3, c.x.row_size(), kernels_);
   }
 
+  /// Avoids fp16: the factors exp(-s) take the gradient of m out of its range, whatever the loss scale.
+  static Precision precision(const LayerContext& c) {
+    return c.precision == Precision::kFp16 ? Precision::kFp32 : c.precision;
+  }
   /// Computes m = x T.
   void project(const LayerContext& c, const StridedPtr<float>& m) const {
     c.device.run(ops::Gemm{.replicas = c.replicas,
@@ -133,7 +137,7 @@ class MinibatchDiscrimination final : public Layer {
                            .b = c.parameters[0],
                            .c = m,
                            .accumulate = false,
-                           .precision = c.precision,
+                           .precision = precision(c),
                            .intra_op = c.intra_op});
   }
   /// Computes dT = x^T dm.
@@ -148,7 +152,7 @@ class MinibatchDiscrimination final : public Layer {
                            .b = dm,
                            .c = c.gradients[0],
                            .accumulate = accumulate,
-                           .precision = c.precision,
+                           .precision = precision(c),
                            .intra_op = c.intra_op});
   }
   /// Computes dx = dm T^T.
@@ -163,7 +167,7 @@ class MinibatchDiscrimination final : public Layer {
                            .b = c.parameters[0],
                            .c = dx.block(),
                            .accumulate = accumulate,
-                           .precision = c.precision,
+                           .precision = precision(c),
                            .intra_op = c.intra_op});
   }
 

@@ -30,7 +30,9 @@ class DemodulatedConvolution final : public Layer {
   Shape output(const Shape& in) const override { return convolution_->output(in); }
   std::vector<Parameter> parameters(const Shape&) const override { return {weight_}; }
   int64_t saved_floats(const Shape&, int64_t batch, int64_t) const override { return in_ * out_ + batch * out_; }
-  LayerTraits traits(const Shape&) const override { return {.curvature = Curvature::kCurved, .keeps_output = true}; }
+  LayerTraits traits(const Shape&) const override {
+    return {.curvature = Curvature::kCurved, .has_products = true, .keeps_output = true};
+  }
 
   /// Computes the demodulation d = 1 / sqrt(s^2 A + epsilon) from the style s and the summed squared weights A, and
   /// scales the convolution by it.

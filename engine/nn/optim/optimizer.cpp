@@ -171,7 +171,8 @@ void Optimizer::backward_and_step(double grad_scale) { backward_and_step(model_-
 // Updates the weights during the backward pass, so that the gradients of the whole model are never stored.
 void Optimizer::backward_and_step(const Tensor& dy, double grad_scale) {
   BatchedModel& model = *model_;
-  if (options_.weight_decay > 0) {  // The fused kernels do not support weight decay.
+  // The fused kernels support neither weight decay nor loss scaling.
+  if (options_.weight_decay > 0 || model.precision() == Precision::kFp16) {
     model.backward(dy, Grads::kParams);
     return step(grad_scale);
   }

@@ -25,7 +25,7 @@ std::string shape_of(const ops::Convolution& op) {
   return fmt::format("conv {} B{} {}x{}x{} to {}x{}x{} k{} s{} p{}{} {}", directions[static_cast<int>(op.direction)],
                      op.batch, op.height, op.width, op.in_channels, op.out_height, op.out_width, op.out_channels,
                      text(op.kernel), op.stride, text(op.pad), op.groups > 1 ? fmt::format(" g{}", op.groups) : "",
-                     op.precision == Precision::kTf32 ? "tf32" : "fp32");
+                     precision_name(op.precision));
 }
 
 #ifdef AGON_WITHOUT_CUDNN
@@ -93,8 +93,9 @@ std::unique_ptr<CudnnPlan> CudnnPlan::make(cudnnHandle_t cudnn, const ops::Convo
   plan->precision_ = op.precision;
   const auto to_int = [](int64_t n) { return static_cast<int>(n); };
   const auto succeeded = [](cudnnStatus_t status) { return status == CUDNN_STATUS_SUCCESS; };
-  // CUDNN_DEFAULT_MATH allows tf32, but no lower precision.
-  const cudnnMathType_t math = op.precision == Precision::kTf32 ? CUDNN_DEFAULT_MATH : CUDNN_FMA_MATH;
+  // CUDNN_DEFAULT_MATH allows tf32, but no lower precision. cuDNN converts fp32 tensors to fp16, but not to bf16.
+  cudnnMathType_t math = op.precision == Precision::kFp32 ? CUDNN_FMA_MATH : CUDNN_DEFAULT_MATH;
+  if (op.precision == Precision::kFp16) math = CUDNN_TENSOR_OP_MATH_ALLOW_CONVERSION;
   // If cuDNN rejects a descriptor, the other algorithms take over.
   const bool described =
       succeeded(cudnnCreateTensorDescriptor(&plan->x_)) && succeeded(cudnnCreateTensorDescriptor(&plan->y_)) &&
@@ -126,12 +127,12 @@ template <class Performance, class WorkspaceOf>
 bool CudnnPlan::select(const Performance* found, int count, size_t max_workspace, WorkspaceOf workspace_of) {
   for (int i = 0, usable = 0; i < count; ++i) {
     if (found[i].status != CUDNN_STATUS_SUCCESS || found[i].determinism != CUDNN_DETERMINISTIC) continue;
-    // Each algorithm comes with its math type. ALLOW_CONVERSION would round to 16 bits, so it is excluded.
+    // Each algorithm comes with its math type. ALLOW_CONVERSION rounds to fp16.
     const cudnnMathType_t math = found[i].mathType;
     const bool is_plain_math = math == CUDNN_FMA_MATH || math == CUDNN_DEFAULT_MATH;
-    // In tf32, algorithms for tensor cores are allowed too, and the descriptor takes the algorithm's math type.
-    if (precision_ == Precision::kTf32) {
-      if (!is_plain_math && math != CUDNN_TENSOR_OP_MATH) continue;
+    // Except in fp32, algorithms for tensor cores are allowed too, and the descriptor takes the algorithm's math type.
+    if (precision_ != Precision::kFp32) {
+      if (math == CUDNN_TENSOR_OP_MATH_ALLOW_CONVERSION && precision_ != Precision::kFp16) continue;
       if (cudnnSetConvolutionMathType(convolution_, math) != CUDNN_STATUS_SUCCESS) continue;
     } else if (!is_plain_math) {
       continue;

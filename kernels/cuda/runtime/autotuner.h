@@ -2,6 +2,7 @@
 
 // Selection of the fastest GEMM or convolution algorithm for each shape.
 
+#include <array>
 #include <functional>
 #include <map>
 #include <set>
@@ -14,6 +15,11 @@ namespace agon::cuda {
 
 class Context;
 struct RejectedAlgos;
+
+/// Returns the name of a precision, for the key of a shape.
+inline const char* precision_name(Precision precision) {
+  return std::array{"fp32", "tf32", "bf16", "fp16", "default"}[static_cast<size_t>(precision)];
+}
 
 /// Describes one of several interchangeable implementations of an operation.
 struct Algo {

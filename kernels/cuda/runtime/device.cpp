@@ -3,7 +3,6 @@
 #include <fmt/ranges.h>
 
 #include <array>
-#include <mutex>
 #include <utility>
 
 #include "kernels/common/deferred_error.h"
@@ -31,14 +30,6 @@ std::string description_of(int index) {
   return fmt::format("{}, {:.0f} GiB, compute capability {}.{}, CUDA {}.{}", properties.name,
                      static_cast<double>(properties.totalGlobalMem) / (1 << 30), properties.major, properties.minor,
                      runtime / 1000, runtime / 10 % 100);
-}
-
-/// Returns tf32, which replaces bf16 on a GPU, and warns once. Tensors are stored in fp32, so bf16 would convert both
-/// operands for every call, and could not use cuDNN.
-Precision instead_of_bf16() {
-  static std::once_flag warned;
-  std::call_once(warned, [] { log_warning("the precision \"bf16\" is for CPUs; computing in tf32 on this GPU"); });
-  return Precision::kTf32;
 }
 
 /// Collects operations until the next flush, then submits them as one list to the GraphCache.
@@ -121,9 +112,9 @@ class CudaDevice final : public Device {
 
  private:
   /// Validates an operation and appends it to the queue. `Op` is any type of operation, so each `if constexpr` tests
-  /// whether that type has the member to be checked. Also replaces bf16 by the precision that this GPU uses for it.
+  /// whether that type has the member to be checked.
   template <class Op>
-  void add(Op op) {
+  void add(const Op& op) {
     deferred_.rethrow();
     if constexpr (requires { op.key; }) check_key(op.key);
     if constexpr (requires { op.derivative; }) check_derivative(op);
@@ -131,8 +122,6 @@ class CudaDevice final : public Device {
       if (!op.cuda)
         fail(ErrorCode::kUsage, "a custom kernel has no function cuda(), which {} needs; add one, or use the CPU",
              name_);
-    if constexpr (requires { op.precision; })
-      if (op.precision == Precision::kBf16) op.precision = instead_of_bf16();
     if constexpr (std::is_same_v<Op, ops::LoadBatch>) place_dataset(op);
     chains_.add(op, [&](const auto& due) { queue_.emplace_back(due); });
   }

@@ -68,6 +68,7 @@ const std::vector<Run>& runs() {
         "world.crash=[\"3:1\"]"}},
       {"md_gan_teacher", kStrokes, {"teacher.steps=1"}},
       {"md_gan_bf16", kStrokes, {"run.precision=bf16"}},
+      {"md_gan_fp16", kStrokes, {"run.precision=fp16", "discriminator.penalty=r1"}},
       {"md_gan_rmsprop_wgan",
        kRing,
        {"gan.loss=wasserstein", "discriminator.weight_clip=0.1", "discriminator.optimizer=rmsprop",

@@ -4,7 +4,7 @@
 
 #include "control.h"
 #include "cublas_v2.h"
-#include "tf32.h"
+#include "rounding.h"
 
 struct cublasContext {
   cudaStream_t stream = nullptr;
@@ -15,17 +15,20 @@ namespace {
 /// Reads elements (i, j) of op(A) as floats.
 class Matrix {
  public:
-  Matrix(const void* data, bool tf32, cublasOperation_t operation, int ld, int64_t offset)
-      : data_(data), tf32_(tf32), transposed_(operation == CUBLAS_OP_T), ld_(ld), offset_(offset) {}
+  Matrix(const void* data, cublasComputeType_t compute, cublasOperation_t operation, int ld, int64_t offset)
+      : data_(data), compute_(compute), transposed_(operation == CUBLAS_OP_T), ld_(ld), offset_(offset) {}
   float operator()(int64_t i, int64_t j) const {
     const int64_t at = offset_ + (transposed_ ? j + i * ld_ : i + j * ld_);
     const float value = static_cast<const float*>(data_)[at];
-    return tf32_ ? cuda_emulation::as_tf32(value) : value;
+    if (compute_ == CUBLAS_COMPUTE_32F_FAST_16F) return cuda_emulation::as_fp16(value);
+    if (compute_ == CUBLAS_COMPUTE_32F_FAST_16BF) return cuda_emulation::as_bf16(value);
+    return compute_ == CUBLAS_COMPUTE_32F_FAST_TF32 ? cuda_emulation::as_tf32(value) : value;
   }
 
  private:
   const void* data_;
-  bool tf32_, transposed_;
+  cublasComputeType_t compute_;
+  bool transposed_;
   int64_t ld_, offset_;
 };
 
@@ -60,14 +63,13 @@ cublasStatus_t cublasGemmStridedBatchedEx(cublasHandle_t handle, cublasOperation
   if (m < 0 || n < 0 || k < 0 || batch < 0 || !fits || a_type != CUDA_R_32F || b_type != CUDA_R_32F ||
       c_type != CUDA_R_32F)
     return CUBLAS_STATUS_INVALID_VALUE;
-  const bool tf32 = compute == CUBLAS_COMPUTE_32F_FAST_TF32;
   const float scale = *static_cast<const float*>(alpha) * cuda_emulation_control()->blas_factor,
               keep = *static_cast<const float*>(beta);
   const cudaError_t error = cuda_emulation::enqueue(handle->stream, [=] {
     constexpr int64_t kBlock = 64;  // columns of op(A), which stay in the cache
     std::vector<float> left(m * std::min<int64_t>(kBlock, k)), sums;
     for (int64_t r = 0; r < batch; ++r) {
-      const Matrix ma(a, tf32, transa, lda, r * stride_a), mb(b, tf32, transb, ldb, r * stride_b);
+      const Matrix ma(a, compute, transa, lda, r * stride_a), mb(b, compute, transb, ldb, r * stride_b);
       sums.assign(int64_t{m} * n, 0.f);
       for (int64_t first = 0; first < k; first += kBlock) {
         const int64_t count = std::min(kBlock, k - first);

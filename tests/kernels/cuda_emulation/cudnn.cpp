@@ -6,7 +6,7 @@
 
 #include "control.h"
 #include "cudnn.h"
-#include "tf32.h"
+#include "rounding.h"
 
 struct cudnnContext {
   cudaStream_t stream = nullptr;
@@ -20,8 +20,11 @@ struct cudnnFilterStruct {
 struct cudnnConvolutionStruct {
   int pad_h = 0, pad_w = 0, stride = 0, groups = 1;
   cudnnMathType_t math = CUDNN_DEFAULT_MATH;
-  /// Rounds an operand to tf32 if the math type allows it.
-  float operator()(float operand) const { return math == CUDNN_FMA_MATH ? operand : cuda_emulation::as_tf32(operand); }
+  /// Rounds an operand as far as the math type allows.
+  float operator()(float operand) const {
+    if (math == CUDNN_TENSOR_OP_MATH_ALLOW_CONVERSION) return cuda_emulation::as_fp16(operand);
+    return math == CUDNN_FMA_MATH ? operand : cuda_emulation::as_tf32(operand);
+  }
 };
 
 namespace {
@@ -70,7 +73,8 @@ bool fits(const cudnnTensorStruct& x, const cudnnFilterStruct& w, const cudnnTen
          (x.w + 2 * s.pad_w - w.w) / s.stride + 1 == y.w;
 }
 
-/// Lists algorithms. The first is nondeterministic and the second converts to 16 bits; agon must skip both.
+/// Lists algorithms. The first is nondeterministic and the second converts to fp16; agon must skip
+/// both, or in fp16 the first.
 template <class Performance, class Algorithm>
 cudnnStatus_t offer(bool fitting, cudnnMathType_t math, int asked, int* count, Performance* found, Algorithm fast,
                     Algorithm deterministic) {
@@ -89,8 +93,7 @@ cudnnStatus_t offer(bool fitting, cudnnMathType_t math, int asked, int* count, P
 cudnnStatus_t enqueue(cudnnHandle_t handle, cudnnTensorStruct x, cudnnFilterStruct w, cudnnTensorStruct y,
                       cudnnConvolutionStruct s, std::array<const void*, 3> operands, int output, const void* alpha,
                       const void* beta, void* space, size_t bytes) {
-  if (s.math == CUDNN_TENSOR_OP_MATH_ALLOW_CONVERSION || !space || bytes < workspace_of(x))
-    return CUDNN_STATUS_BAD_PARAM;
+  if (!space || bytes < workspace_of(x)) return CUDNN_STATUS_BAD_PARAM;
   for (const void* address : {operands[0], operands[1], operands[2], static_cast<const void*>(space)})
     if (reinterpret_cast<uintptr_t>(address) % 16 != 0) return CUDNN_STATUS_BAD_PARAM;
   ++cuda_emulation_control()->cudnn_calls;

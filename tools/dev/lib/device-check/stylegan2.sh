@@ -24,7 +24,7 @@ time_stylegan2() {
 step_stylegan2() {
   [ -x "$home/bin/stylegan2" ] || { echo 'SKIPPED: the example stylegan2 is not built'; return $skipped; }
   local status=0 precision
-  for precision in tf32 fp32; do
+  for precision in tf32 fp16 bf16 fp32; do
     if time_stylegan2 $precision >"$scratch/timed" 2>&1; then
       tail -n 1 "$scratch/timed" | tee -a "$results/stylegan2.jsonl"
     elif grep -q 'out of memory\|the run needs' "$scratch/timed"; then

@@ -1,6 +1,6 @@
 #pragma once
 
-// tf32 rounding for the emulated cuBLAS and cuDNN.
+// The rounding of tensor cores, for the emulated cuBLAS and cuDNN.
 
 #include <bit>
 #include <cstdint>
@@ -18,6 +18,15 @@ inline float as_tf32(float value) {
   uint32_t bits = std::bit_cast<uint32_t>(value);
   bits = (bits + 0xfff + (bits >> 13 & 1)) & ~uint32_t{0x1fff};
   return std::bit_cast<float>(bits);
+}
+
+/// Rounds to half precision, with its range.
+inline float as_fp16(float value) { return static_cast<float>(static_cast<_Float16>(value)); }
+
+/// Rounds to 7 mantissa bits, ties to even.
+inline float as_bf16(float value) {
+  const auto bits = std::bit_cast<uint32_t>(value);
+  return std::bit_cast<float>((bits + 0x7fff + (bits >> 16 & 1)) & 0xffff0000);
 }
 
 }  // namespace cuda_emulation
