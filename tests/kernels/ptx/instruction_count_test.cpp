@@ -47,25 +47,25 @@ TEST_F(InstructionCount, OfKernelsThatMoveData) {
   halving.stride = 2;
   ops::Blur doubling = halving;
   doubling.backwards = true;
-  expect_at_most(60, "Fill", ops::Fill{1, kCount, y_});
-  expect_at_most(60, "Axpby", ops::Axpby{1, kCount, x_, y_});
-  expect_at_most(60, "MapReduce, product", product(kWhole, kWhole));
-  expect_at_most(60, "MapReduce, factor for each channel", product(kChannels, kWhole));
-  expect_at_most(60, "MapReduce, sum over pixels", product(kWhole, kChannels));
-  expect_at_most(60, "MapReduce, sum over channels", product(kWhole, kByPixel));
-  expect_at_most(60, "BiasActivation", activation);
-  expect_at_most(60, "BiasActivationGrad", ops::BiasActivationGrad{1, kPixels, kC, y_, x_, z_, Activation::kLeakyRelu});
-  expect_at_most(60, "chain of a factor and BiasActivation", product(kChannels, kWhole), activation);
+  expect_at_most(15, "Fill", ops::Fill{1, kCount, y_});
+  expect_at_most(8, "Axpby", ops::Axpby{1, kCount, x_, y_});
+  expect_at_most(20, "MapReduce, product", product(kWhole, kWhole));
+  expect_at_most(30, "MapReduce, factor for each channel", product(kChannels, kWhole));
+  expect_at_most(15, "MapReduce, sum over pixels", product(kWhole, kChannels));
+  expect_at_most(10, "MapReduce, sum over channels", product(kWhole, kByPixel));
+  expect_at_most(12, "BiasActivation", activation);
+  expect_at_most(8, "BiasActivationGrad", ops::BiasActivationGrad{1, kPixels, kC, y_, x_, z_, Activation::kLeakyRelu});
+  expect_at_most(20, "chain of a factor and BiasActivation", product(kChannels, kWhole), activation);
   expect_at_most(60, "Blur", blur);
-  expect_at_most(60, "Blur, down = 2", halving);
-  expect_at_most(60, "Blur, up = 2", doubling);
-  expect_at_most(60, "Pool, average", ops::Pool{kAverage, 1, kB, kSide, kSide, kC, 16, 16, 2, 2, 0, x_, y_});
-  expect_at_most(60, "Pool, maximum", ops::Pool{kMax, 1, kB, kSide, kSide, kC, 16, 16, 2, 2, 0, x_, y_});
-  expect_at_most(60, "PoolGrad, average",
+  expect_at_most(20, "Blur, down = 2", halving);
+  expect_at_most(70, "Blur, up = 2", doubling);
+  expect_at_most(15, "Pool, average", ops::Pool{kAverage, 1, kB, kSide, kSide, kC, 16, 16, 2, 2, 0, x_, y_});
+  expect_at_most(50, "Pool, maximum", ops::Pool{kMax, 1, kB, kSide, kSide, kC, 16, 16, 2, 2, 0, x_, y_});
+  expect_at_most(25, "PoolGrad, average",
                  ops::PoolGrad{kAverage, 1, kB, kSide, kSide, kC, 16, 16, 2, 2, 0, x_, z_, z_, y_});
-  expect_at_most(60, "Upsample", ops::Upsample{1, kB, kSide, kSide, kC, 2, x_, y_});
-  expect_at_most(60, "UpsampleGrad", ops::UpsampleGrad{1, kB, kSide, kSide, kC, 2, x_, y_});
-  expect_at_most(60, "Transpose", ops::Transpose{1, kB, kSide * kSide, kC, x_, y_});
+  expect_at_most(20, "Upsample", ops::Upsample{1, kB, kSide, kSide, kC, 2, x_, y_});
+  expect_at_most(12, "UpsampleGrad", ops::UpsampleGrad{1, kB, kSide, kSide, kC, 2, x_, y_});
+  expect_at_most(30, "Transpose", ops::Transpose{1, kB, kSide * kSide, kC, x_, y_});
 }
 
 }  // namespace

@@ -33,7 +33,7 @@ step_sanitizer() {
   [ -z "$emulated" ] || { echo 'SKIPPED: compute-sanitizer needs a real GPU'; return $skipped; }
   have compute-sanitizer || return $skipped
   local test status=0
-  for test in elementwise_test optimizers_test normalization_test loss_test layer_kernels_test tensor_kernels_test random_test mixing_test; do
+  for test in chain_test elementwise_test optimizers_test normalization_test loss_test layer_kernels_test tensor_kernels_test random_test mixing_test; do
     sanitize memcheck 20 "$test" || status=1
   done
   sanitize memcheck 20 matrix_kernels_test '--gtest_filter=*EqualsLoops*odd*:*EqualsLoops*5x7*' || status=1
