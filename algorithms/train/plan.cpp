@@ -406,8 +406,11 @@ std::string memory_warning(const Settings& settings, const DataShape& data, cons
 void warn_about_memory(const Settings& settings, const DataShape& data, const Communicator& processes) {
   if (processes.rank() > 0) return;
   const DeviceProperties device = open_device(config_of(settings).run.device, 1)->properties();
-  const std::string warning = memory_warning(settings, data, device, processes.size());
-  if (!warning.empty()) log_warning("warning: {}", warning);
+  try {
+    const std::string warning = memory_warning(settings, data, device, processes.size());
+    if (!warning.empty()) log_warning("warning: {}", warning);
+  } catch (const Error&) {  // The run itself reports it, with its own iteration and on all ranks.
+  }
 }
 
 json memory_json(const TrainContext& context, const DataShape& data) {
