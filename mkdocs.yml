@@ -61,6 +61,7 @@ nav:
       - results/suite.md
       - results/labels.md
       - results/speed.md
+      - results/gpu.md
       - results/downloads.md
       - results/datasets.md
   - Reference:
