@@ -296,11 +296,11 @@ def test_suite(folder):
     assert all(result["commit"] for result in first.values()), first
     assert run("--label", "tiny", "--agon", "nowhere") == first  # Nothing is missing.
 
-    (folder / "suite/before-polyps-1").symlink_to("tiny-polyps-1")
-    before = run("--label", "before", "--datasets", "polyps", "--sites")["before", "polyps", 1]
-    assert len(before["sites"]) == 2 and all(before[key] == first["tiny", "polyps", 1][key] for key in ("weights_hash", "distance", "utility")), before
+    (folder / "suite/current-polyps-1").symlink_to("tiny-polyps-1")
+    linked = run("--datasets", "polyps", "--sites")["current", "polyps", 1]
+    assert len(linked["sites"]) == 2 and all(linked[key] == first["tiny", "polyps", 1][key] for key in ("weights_hash", "distance", "utility")), linked
     page = (folder / "results/suite.md").read_text()
-    assert page.index("| polyps | real |") < page.index("| polyps | before |") < page.index("| polyps | tiny `run.iterations=2`"), page
+    assert page.index("| polyps | real |") < page.index("| polyps | current |") < page.index("| polyps | tiny `run.iterations=2`"), page
     assert "| 25, 75 |" in page and page.count("](figures/suite/") == page.count("![") == 3, page
     assert "](polyps-real.jpg)" in (folder / "suite/suite.md").read_text() and not list((folder / "results").rglob("*-real.jpg"))
 

@@ -1,6 +1,7 @@
-"""Tunes seven algorithms on CIFAR-10, ranks them on the suite's blood cells and polyps, and writes tools/experiments/reports/ranking.md.
+"""Tunes seven algorithms on CIFAR-10, and ranks them on the suite's blood cells and polyps; see docs/results/ranking.md.
 
 Results are appended to tools/experiments/reports/ranking.jsonl, and only what is missing there is run; --out repeats everything.
+The tables are written to ranking.md beside the record.
 """
 import concurrent.futures
 import itertools
@@ -126,7 +127,7 @@ def page(record, folder):
                    **({utility: lambda line: str(line["utility"])} if utility else {}),
                    "Warned": lambda line: "yes" if line["warned"] else "no"}
         rows = [[f"`{algorithm}`", *(" / ".join(map(cell, lines)) for cell in columns.values()), f"{lines[0]['bytes'] / 1e6:,.0f}",
-                 f"![{title}, {algorithm}](figures/ranking/{name}-{algorithm}.jpg)" * (lines[0]["seed"] == 1)]
+                 f"![{title}, {algorithm}](figures/ranking/{name}-{algorithm}.jpg)" * (folder / f"figures/ranking/{name}-{algorithm}.jpg").exists()]
                 for algorithm, lines in sorted(runs[name].items(), key=lambda run: statistics.mean(line["distance"] for line in run[1]))]
         text += [f"## {title}", "", *table(["Algorithm", *columns, "MB", "Unselected samples"], rows), ""]
     rows = []

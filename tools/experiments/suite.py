@@ -1,8 +1,8 @@
-"""Trains `auto` on nine datasets, scores the samples, and writes tools/experiments/reports/suite.md, which describes data and scores.
+"""Trains `auto` on nine datasets and scores the samples; docs/results/suite.md describes the scores.
 
 Results are appended to tools/experiments/reports/suite.jsonl by label, dataset and seed, and only what is missing there is run; --out
 repeats everything. A finished run in the folder LABEL-DATASET-SEED of --runs is scored without training it again, and an
-interrupted one resumes from its checkpoint.
+interrupted one resumes from its checkpoint. The tables are written to suite.md beside the record.
 
     tools/reproduce suite --data datasets/ --label flips --datasets blood nuclei --seeds 1 --set data.flip=true
 """
@@ -165,7 +165,7 @@ def read_record(folder):
 def page(results, options, folder):
     """Returns the tables and figures of a page in `folder`."""
     scores, sites, figures = [], [], []
-    for name, label in itertools.product(DATASETS, dict.fromkeys([REAL, "before", CURRENT, *(run[0] for run in results)])):
+    for name, label in itertools.product(DATASETS, dict.fromkeys([REAL, CURRENT, *(run[0] for run in results)])):
         if not (runs := [results[run] for run in sorted(results) if run[:2] == (label, name)]):
             continue
         row = [name, " ".join([label, *(f"`{key}={value}`" for key, value in runs[0].get("set", {}).items())])]
