@@ -18,6 +18,7 @@ set(AGON_NN_SOURCES
     engine/nn/graph/batched_model.cpp
     engine/nn/graph/chain.cpp
     engine/nn/graph/executor.cpp
+    engine/nn/graph/folded_weights.cpp
     engine/nn/graph/frozen_backbone.cpp
     engine/nn/graph/fusion.cpp
     engine/nn/graph/gradcheck.cpp

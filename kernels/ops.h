@@ -112,6 +112,15 @@ struct Epilogue {
   bool operator==(const Epilogue&) const = default;
 };
 
+/// Says how long the weights of a product keep their values. A device may reuse a rearranged copy for that long.
+enum class WeightLifetime {
+  kOperation,  ///< any operation may change them
+  /// They are a layer's parameters, or a MapReduce or SpectralNorm has derived them from those. The other operations of
+  /// layers and losses do not write them.
+  kParameter,
+  kConstant,  ///< only Device::upload() and Device::copy() change them, until their memory is released
+};
+
 namespace ops {
 
 /// Computes a batched matrix product (GEMM): c = f(op(a) op(b) + bias), where op optionally transposes.
@@ -129,6 +138,7 @@ struct Gemm {
   Precision precision = Precision::kFp32;  ///< rounding of the operands
   bool intra_op = false;                   ///< intra-op parallelism
   Epilogue epilogue = {};                  ///< bias [R, n] and activation f
+  WeightLifetime b_lifetime = {};          ///< of b
   bool operator==(const Gemm&) const = default;
 };
 
@@ -205,6 +215,7 @@ struct Convolution {
   bool intra_op = false;                   ///< intra-op parallelism
   Epilogue epilogue = {};                  ///< bias [R, channels of the output] and activation f
   int64_t groups = 1;                      ///< independent groups of channels; divides Cin and Cout
+  WeightLifetime w_lifetime = {};          ///< of w; not used for kWeightGrad
   bool operator==(const Convolution&) const = default;
 };
 

@@ -46,6 +46,7 @@ set(AGON_CUDA_HOST_SOURCES
     kernels/cuda/blas.cpp
     kernels/cuda/conv/convolution.cpp
     kernels/cuda/conv/cudnn_conv.cpp
+    kernels/cuda/conv/transposed_weights.cpp
     kernels/cuda/mixing_plan.cpp
     kernels/cuda/runtime/algo_check.cpp
     kernels/cuda/runtime/autotuner.cpp

@@ -181,14 +181,19 @@ void CountingDevice::release(void* memory) noexcept {
 
 void CountingDevice::count(const ops::Convolution& operation) {
   total_ += cost(operation);
-  has_convolved_ = true;
+  if (operation.direction != ops::Convolution::Direction::kWeightGrad)
+    convolution_weights_[operation.w.data] = workspace::transposed_bytes(operation);
   workspace_ = std::max({workspace_, workspace::im2col_bytes(operation), workspace::grouped_bytes(operation)});
 }
 
 int64_t CountingDevice::workspace_bytes() const { return workspace::kBlasBytes + workspace_; }
 
 int64_t CountingDevice::cudnn_bytes() const {
-  return has_convolved_ && !properties_.deterministic ? workspace::cudnn_bytes(properties_.memory) : 0;
+  if (convolution_weights_.empty() || properties_.deterministic) return 0;
+  int64_t weights = 0;
+  for (const auto& [address, bytes] : convolution_weights_) weights += bytes;
+  return workspace::cudnn_bytes(properties_.memory) +
+         std::min(weights, workspace::max_transposed_bytes(properties_.memory));
 }
 
 void CountingDevice::download(void* to_host, const void*, size_t bytes) { std::memset(to_host, 0, bytes); }

@@ -67,7 +67,7 @@ class CountingDevice : public Device {
   int64_t allocated_bytes() const { return allocated_; }
   /// Returns the bytes of temporary memory that a GPU's libraries would need for the operations so far.
   int64_t workspace_bytes() const;
-  /// Returns the most bytes that cuDNN may add to workspace_bytes() on the imitated GPU.
+  /// Returns the most bytes that cuDNN and its copies of weights may add to workspace_bytes() on the imitated GPU.
   int64_t cudnn_bytes() const;
 
  private:
@@ -82,8 +82,8 @@ class CountingDevice : public Device {
   std::map<void*, int64_t> sizes_;
   int64_t allocated_ = 0;
   int64_t workspace_ = 0;
-  bool has_convolved_ = false;
-  uintptr_t next_ = 1 << 20;  // the next free address
+  std::map<const float*, int64_t> convolution_weights_;  // bytes in cuDNN's layout, by address
+  uintptr_t next_ = 1 << 20;                             // the next free address
 };
 
 }  // namespace agon

@@ -815,6 +815,63 @@ TEST_F(AutotunerTest, CudnnsWorkspaceGrowsWithTheGpu) {
   expect_error([] { convolve_ones(3); }, ErrorCode::kUsage, {"cannot compute"});
 }
 
+using CudnnTest = CudaTest;
+
+/// Returns the weights after some steps that each call a network with a frozen layer twice.
+std::vector<float> train_convolutions(const std::string& device) {
+  World world(open_device(device), /*workers=*/3, /*seed=*/1, {.precision = Precision::kFp32});
+  const Model model = world.worker_model(
+      sequential("f", {6, 6, 4},
+                 {"conv2d 4 kernel_size=3 padding=1; tanh; conv2d 4 kernel_size=3 padding=1 frozen=true; tanh",
+                  "equalized_conv2d 4 kernel_size=2; tanh; conv_transpose2d 3 kernel_size=2 spectral_norm=true"},
+                 {.twice_differentiable = true}),
+      {.optimizer = {OptimizerKind::kSgd, 0.1}, .shared_init = false});
+  while (world.next_iteration(5)) {
+    const Value x = world.randn(2, {6, 6, 4}, Place::kWorkers);
+    model.step(model(x).square().mean() + grad(model(x), x).square().mean());
+    model.step(model(x).square().mean());
+    model.set_weights(0.9 * model.weights());
+    model.step(model(x).square().mean());
+    world.exchange(model);
+    model.step(model(x).square().mean());
+  }
+  return model.weights().to_host();
+}
+
+TEST_F(CudnnTest, TransposedWeightsFollowEveryChange) {
+  const std::vector<float> expected = train_convolutions("cpu");
+  for (const char* algo : {"cudnn!", "cudnn-grouped!"}) {
+    setenv("AGON_CUDA_ALGO", algo, 1);
+    const std::vector<float> found = train_convolutions(kEmulated);
+    for (size_t i = 0; i < expected.size(); ++i) ASSERT_NEAR(found.at(i), expected[i], 1e-4) << algo << ", " << i;
+  }
+}
+
+TEST_F(CudnnTest, WeightsAreTransposedOnceAndSharedOnesTakeOneCall) {
+  constexpr int64_t kReplicas = 3, kWeights = 144;
+  const auto count = [&](const char* algo, int64_t stride, WeightLifetime lifetime, bool changes) {
+    setenv("AGON_CUDA_ALGO", algo, 1);
+    const auto device = open_device(kEmulated);
+    const Buffer<float> x(device, 1024), w(device, 1024), y(device, 1024);
+    ops::Convolution op{
+        {}, kReplicas, 1, 5, 5, 4, 3, 3, 4, 3, 1, 0, {x.data(), 128}, {w.data(), stride}, {y.data(), 64}};
+    op.w_lifetime = lifetime;
+    const Control before = control();
+    device->run(op);
+    device->run(ops::Fill{1, 1, {w.data() + (changes ? 2 * stride + kWeights - 1 : 2 * stride + kWeights), 0}});
+    op.direction = ops::Convolution::Direction::kInputGrad;
+    device->run(op);
+    device->synchronize();
+    return std::pair{control().cudnn_calls - before.cudnn_calls, control().launches - before.launches};
+  };
+  using enum WeightLifetime;
+  const auto [calls, launches] = count("cudnn!", 160, kOperation, false);
+  EXPECT_EQ(calls, 2 * kReplicas);
+  EXPECT_EQ(count("cudnn!", 160, kParameter, false).second, launches - 1);
+  EXPECT_EQ(count("cudnn!", 160, kParameter, true).second, launches);
+  EXPECT_EQ(count("cudnn-grouped!", 0, kConstant, false).first, 2);
+}
+
 TEST_F(AutotunerTest, TimesOnceAndCachesTheResult) {
   const ScratchFolder folder;
   gemm_once(folder);

@@ -12,6 +12,7 @@
 #include "engine/text.h"
 #include "kernels/common/composite.h"
 #include "kernels/common/elementwise_chain.h"
+#include "kernels/common/weight_versions.h"
 #include "kernels/common/workspace.h"
 #include "kernels/runtime/counting_device.h"
 #include "kernels/runtime/forwarding_device.h"
@@ -90,24 +91,35 @@ class GpuCounter final : public ForwardingDevice<GpuCounter> {
 
   template <class Op>
   void intercept(const char*, const Op& op) {
-    chains_.add(op, [this](const auto& due) { count(due); });
+    chains_.add(op, [this](const auto& due) { launch(due); });
   }
   void flush() override {
-    chains_.finish([this](const auto& due) { count(due); });
+    finish_chains();
+    versions_ = {};
+    transposed_.clear();
   }
   void download(void* to, const void* from, size_t bytes) override {
     flush();
     inner().download(to, from, bytes);
   }
   void upload(void*, const void*, size_t) override { flush(); }
-  void copy(void*, const void*, size_t bytes) override {
-    flush();
+  void copy(void* to, const void*, size_t bytes) override {
+    finish_chains();
+    versions_.write(to, bytes);
     add("Copy", {.bytes = 2 * static_cast<double>(bytes), .launches = 1});
   }
 
   std::map<std::string, Counts> by_operation;
 
  private:
+  void finish_chains() {
+    chains_.finish([this](const auto& due) { launch(due); });
+  }
+  template <class Op>
+  void launch(const Op& op) {
+    count(op);
+    versions_.write(op);
+  }
   void add(const std::string& name, const Cost& cost, Precision precision = Precision::kFp32) {
     double tensor_peak = precision == Precision::kFp32 ? 0 : gpu_.tf32_flops;
     if (precision == Precision::kFp16 || (precision == Precision::kBf16 && tensor_peak > 0))
@@ -142,14 +154,16 @@ class GpuCounter final : public ForwardingDevice<GpuCounter> {
     if (!workspace::is_pointwise(op)) {  // cuDNN takes one replica at a time, and another layout of the weights.
       product.launches = op.replicas;
       if (op.precision == Precision::kBf16) op.precision = Precision::kTf32;
-      const int64_t rows = op.kernel.area() * op.in_channels / op.groups;
-      add("Transpose of weights", cost(ops::Transpose{op.replicas, 1, rows, op.out_channels, op.w, op.w}));
+      if (const std::optional<int64_t> version = versions_.read(op); !version || transposed_.insert(*version).second)
+        add("Transpose of weights", {.bytes = 2 * static_cast<double>(workspace::transposed_bytes(op)), .launches = 1});
     }
     add(name_of(op), product, op.precision);
   }
 
   GpuModel gpu_;
   ChainBuilder chains_;
+  WeightVersions versions_;
+  std::set<int64_t> transposed_;  // versions
 };
 
 /// Returns the counts of a mean iteration by operation, after as many iterations that set things up.

@@ -5,6 +5,7 @@
 #include <utility>
 
 #include "engine/nn/graph/executor.h"
+#include "engine/nn/graph/folded_weights.h"
 #include "engine/nn/graph/init.h"
 #include "engine/nn/graph/loss_scaling.h"
 #include "engine/sim/cost_trace.h"
@@ -121,9 +122,11 @@ void BatchedModel::record_compute(double flops, int64_t floats_per_weight, int64
 }
 
 const BatchedModel::Layout& BatchedModel::layout(int64_t batch, const Pass& pass) {
-  const std::shared_ptr<const Network>& network = pass.part ? pass.part : network_;
   const int64_t groups = pass.groups;
   const bool saves = pass.saves_activations && is_differentiable();
+  const bool can_fold = folded_ && !pass.training && !saves && !pass.state && replicas_ == capacity_;
+  const std::shared_ptr<const Network>& whole = can_fold ? folded_->network() : network_;
+  const std::shared_ptr<const Network>& network = pass.part ? pass.part : whole;
   if (groups < 1 || batch % groups != 0)
     fail(ErrorCode::kUsage, "cannot split a batch of {} samples into {} equal groups in the {}", batch, groups,
          network->name());
@@ -164,7 +167,8 @@ Executor BatchedModel::executor() const {
           .gradients = latest_pass_.activations
                            ? latest_pass_.gradients
                            : StridedPtr<float>{workspace.data + latest_->activations, workspace.stride},
-          .output_gradients = latest_pass_.output_gradients};
+          .output_gradients = latest_pass_.output_gradients,
+          .folded = folded_ && latest_->network == folded_->network().get() ? folded_.get() : nullptr};
 }
 
 BatchedModel::PassMemory BatchedModel::pass_memory(int64_t batch, const Pass& pass) {
@@ -208,6 +212,8 @@ Tensor BatchedModel::forward(const Tensor& x, const Pass& pass) {
   record_compute(latest_->flops.forward, latest_->network->parameters() > 0);
   if (replicas_ == 0) return output();
   const Executor current = executor();
+  if (current.folded) folded_->update(device_, current);
+  if (folded_ && pass.training) folded_->invalidate();  // The pass changes the state.
   current.forward();
   // Zero the gradients of the additional outputs, in case no loss writes them.
   for (size_t i = 1; i < latest_->output_gradients.size() && !pass.has_all_losses; ++i)
@@ -295,6 +301,7 @@ void BatchedModel::set_replica(int64_t replica, std::span<const float> weights, 
   if (std::ssize(weights) != network_->parameters() || std::ssize(state) != network_->state())
     fail(ErrorCode::kData, "expected {} weights and {} running statistics for the {}, got {} and {}",
          network_->parameters(), network_->state(), network_->name(), weights.size(), state.size());
+  if (folded_) folded_->invalidate();
   device_->upload(all_rows(weights_).at(replica), weights.data(), weights.size_bytes());
   if (!state.empty()) device_->upload(all_rows(state_).at(replica), state.data(), state.size_bytes());
 }
@@ -303,6 +310,7 @@ void BatchedModel::copy_from(const BatchedModel& other, int64_t first, int64_t c
   if (other.network().parameters() != network_->parameters() || other.network().state() != network_->state())
     fail(ErrorCode::kUsage, "cannot copy the {} into the {}: expected the same network", other.network().name(),
          network_->name());
+  if (folded_) folded_->invalidate();
   copy_arena_rows(*device_, all_rows(weights_).slice(to, count), other.all_rows(other.weights_).slice(first, count),
                   network_->parameters());
   copy_arena_rows(*device_, all_rows(state_).slice(to, count), other.all_rows(other.state_).slice(first, count),
@@ -322,6 +330,12 @@ void BatchedModel::find_singular_vectors() {
     power_iterate(*network_, weights, state);
     set_replica(r, weights, state);
   }
+}
+
+void BatchedModel::fix_weights() { folded_ = std::make_unique<FoldedWeights>(*network_); }
+
+void BatchedModel::unfix_weights() {
+  if (std::exchange(folded_, nullptr)) latest_ = nullptr;
 }
 
 void BatchedModel::set_replicas(int64_t replicas) {

@@ -13,6 +13,7 @@
 namespace agon {
 
 class CostTrace;
+class FoldedWeights;
 struct Executor;
 
 /// Holds the FLOPs of one replica's passes.
@@ -165,6 +166,13 @@ class BatchedModel {
   /// singular vectors is not the singular vector of their mean weights.
   void find_singular_vectors();
 
+  /// Promises that from now on, only set_replica(), copy_from() and this model's own passes change its weights and
+  /// state. Passes in evaluation mode that save no activations then fold batch norms and other constants into the
+  /// weights, and let the device pack those, once after each change. Their results change only by rounding.
+  void fix_weights();
+  /// Withdraws the promise of fix_weights(), for good.
+  void unfix_weights();
+
   // Replicas.
 
   /// Returns R, the number of active replicas.
@@ -246,6 +254,7 @@ class BatchedModel {
   mutable Scratch scratch_{*this};  // temporary memory of the layers
   std::unique_ptr<Optimizer> optimizer_;
   std::vector<std::unique_ptr<Layout>> layouts_;
+  std::unique_ptr<FoldedWeights> folded_;  // null unless the weights are fixed
   const Layout* latest_ = nullptr;
   Pass latest_pass_;  // its `inputs` include the first input
   std::vector<Tensor> input_gradients_;

@@ -4,6 +4,7 @@
 #include <numeric>
 #include <utility>
 
+#include "engine/nn/graph/folded_weights.h"
 #include "engine/nn/graph/loss_scaling.h"
 
 namespace agon {
@@ -148,13 +149,32 @@ PassLayout::PassLayout(const Network& network, int64_t batch, int64_t groups, bo
   }
 }
 
+/// Returns which values the backward pass finds in the activations, by Network::Value::storage. Of those that it reads,
+/// it marks the others with Slot::is_recomputed.
+std::vector<bool> PassLayout::choose_kept_values(const Network& network) {
+  const auto storage = [&](size_t value) { return network.values()[value].storage; };
+  const std::vector<int> readers = count_storage_readers(network);
+  std::vector<bool> is_kept = read_by_backward(network);
+  for (const Network::Node& reader : network.steps()) {
+    const size_t x = storage(reader.inputs.front());
+    const Network::Node* const producer = slots[x].step;
+    if (!reader.traits.x_may_alias_dx || !is_kept[x] || readers[x] != 1 || !producer) continue;
+    if (!producer->traits.is_cheap || batch * producer->out.size() < kMinRecomputed) continue;
+    // Keeping the inputs for this purpose alone would often save nothing.
+    if (!std::ranges::all_of(producer->inputs, [&](size_t input) -> bool { return is_kept[storage(input)]; })) continue;
+    slots[x].is_recomputed = true;
+    is_kept[x] = false;
+  }
+  return is_kept;
+}
+
 /// Assigns memory to each step's output and saved values. A value's memory is reused after its last reader, unless the
 /// backward pass needs the value.
 template <class Planner>
 void PassLayout::plan_activations(const Network& network, bool backward) {
   const auto storage = [&](size_t value) { return network.values()[value].storage; };
   const std::vector<int> readers = count_storage_readers(network);
-  const std::vector<bool> is_kept = backward ? read_by_backward(network) : std::vector<bool>(slots.size(), false);
+  const std::vector<bool> is_kept = backward ? choose_kept_values(network) : std::vector<bool>(slots.size(), false);
 
   Planner planner;
   std::vector<int> readers_left = readers;
@@ -262,6 +282,12 @@ LayerContext Executor::context(const Network::Node& step) const {
     if (p.frozen) arena = {frozen, 0};  // All replicas share one copy.
     c.parameters.push_back({arena.data + step.offsets[i], arena.stride});
   }
+  if (!step.parameters.empty()) {
+    const bool is_constant = folded || step.parameters.front().frozen;
+    c.lasting_weights = {c.parameters.front().data,
+                         is_constant ? WeightLifetime::kConstant : WeightLifetime::kParameter};
+  }
+  if (folded) c.folded = folded->of(step);
   c.saved = {activations.data + slot.saved, activations.stride};
   if (step.has_residual) c.epilogue.residual = value(step.inputs.back()).block();
   if (slot.preactivation) c.epilogue.preactivation = {activations.data + *slot.preactivation, activations.stride};
@@ -322,8 +348,12 @@ class Executor::BackwardPass {
   void run_step(const Network::Node& step, const Backward& run) {
     const Executor* const primal = executor_.primal;
     LayerContext c = executor_.context(step);
-    const std::optional<LayerContext> original = primal ? std::optional(primal->context(step)) : std::nullopt;
+    std::optional<LayerContext> original = primal ? std::optional(primal->context(step)) : std::nullopt;
     c.primal = original ? &*original : nullptr;
+    if (executor_.layout.slots[values_[step.inputs.front()].storage].is_recomputed) {
+      recompute_x(step, c, original);
+      c.device.annotate(step.spec.where);
+    }
     locate_gradients(step, c);
     if (c.dx && step.traits.fuses == Fuses::kEpilogue) fuse_into_dx(step, c);
     run(step, c);
@@ -341,6 +371,26 @@ class Executor::BackwardPass {
   }
 
  private:
+  /// Computes the first input of `step` again, in the memory of its gradient, if the step will read it. Does the same
+  /// for `original`, the step's call in the primal pass, if there is one.
+  void recompute_x(const Network::Node& step, LayerContext& c, std::optional<LayerContext>& original) const {
+    const bool is_curved = original && step.traits.curvature == Curvature::kCurved;
+    if (wanted_ == Grads::kInput && !is_curved) return;
+    const Network::Node& producer = *executor_.layout.slots[values_[step.inputs.front()].storage].step;
+    LayerContext again = executor_.context(producer);
+    again.y = executor_.tensor(executor_.gradients, executor_.layout.slots[step.output].dx.front(), producer.out);
+    c.x = c.inputs.front() = executor_.tensor(again.y.block(), 0, step.in);
+    if (!original) return producer.layer->forward(again);
+
+    LayerContext primal = executor_.primal->context(producer);
+    again.primal = &primal;
+    producer.layer->jvp(again);
+    if (!is_curved) return;
+    primal.y = c.math().temporary_like(primal.y);
+    original->x = original->inputs.front() = executor_.tensor(primal.y.block(), 0, step.in);
+    producer.layer->forward(primal);
+  }
+
   /// Tells the layer where to read dy, and where to write the gradient of each input that needs one.
   void locate_gradients(const Network::Node& step, LayerContext& c) const {
     const PassLayout::Slot& slot = executor_.layout.slots[step.output];

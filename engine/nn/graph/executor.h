@@ -9,13 +9,17 @@
 
 namespace agon {
 
+class FoldedWeights;
+
 /// Plans one replica's memory for a pass of a given batch size. All offsets and sizes are in floats. Activations and
-/// gradients reuse the memory of values that are no longer needed.
+/// gradients reuse the memory of values that are no longer needed, and large values that are cheap are computed again.
 struct PassLayout {
   /// Plans a forward pass and, if `backward` is true, its backward pass.
   PassLayout(const Network& network, int64_t batch, int64_t groups, bool backward);
 
   static constexpr int64_t kInPlace = -1;  ///< in Slot::dx: the gradient overwrites dy
+  /// Keeps smaller values, in floats per replica, even if they are cheap: their memory matters less than the time.
+  static constexpr int64_t kMinRecomputed = 1 << 20;
 
   /// Locates the memory of one of Network::steps().
   struct Slot {
@@ -24,7 +28,8 @@ struct PassLayout {
     int64_t saved = 0;                     ///< offset of the values saved for the backward pass, within the activations
     std::optional<int64_t> preactivation;  ///< offset of the input of a fused activation, if its derivative needs that
     std::vector<int64_t> dx;               ///< offset of each input's gradient within the gradients
-    bool completes_dx = false;  ///< no later step of the backward pass adds to the gradient of the first input
+    bool completes_dx = false;   ///< no later step of the backward pass adds to the gradient of the first input
+    bool is_recomputed = false;  ///< the output is not kept; the backward pass of its only reader computes it again
   };
 
   int64_t batch;                          ///< samples per replica
@@ -37,6 +42,7 @@ struct PassLayout {
  private:
   template <class Planner>
   void plan_activations(const Network& network, bool backward);
+  std::vector<bool> choose_kept_values(const Network& network);
   void plan_gradients(const Network& network);
 };
 
@@ -53,11 +59,14 @@ struct Executor {
   StridedPtr<float> gradients;    ///< [R, layout.gradients]
   /// Optionally holds the caller's memory for each output's gradient. A non-null entry replaces the planned buffer.
   std::vector<Tensor> output_gradients = {};
+  const FoldedWeights* folded = nullptr;  ///< if set, `network` is its network, and the weights are constant
   /// If set, forward() computes a Jacobian-vector product at the inputs of `primal`, which has the same layout.
   const Executor* primal = nullptr;
 
   /// Runs the forward pass. If `run` is given, it must call each step's Layer::forward().
   void forward(const std::function<void(const Network::Node&, LayerContext&)>& run = {}) const;
+  /// Returns the arguments of a step's forward pass.
+  LayerContext context(const Network::Node& step) const;
   /// Returns an output [R, B, ...] of the network.
   Tensor output(size_t index = 0) const { return value(network.outputs()[index]); }
   /// Returns the buffer [R, B, ...] into which a loss writes d(loss)/d(output).
@@ -88,7 +97,6 @@ struct Executor {
   class BackwardPass;
 
   Tensor value(size_t index) const;
-  LayerContext context(const Network::Node& step) const;
   /// Returns the derivative of the activation that is fused into `step`, at the inputs of `primal` if that is set.
   ActivationGrad derivative(const Network::Node& step) const;
   Tensor tensor(const StridedPtr<float>& memory, int64_t offset, const Shape& shape) const;

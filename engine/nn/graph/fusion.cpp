@@ -2,6 +2,8 @@
 
 #include <algorithm>
 
+#include "engine/nn/graph/folded_weights.h"
+
 namespace agon {
 namespace {
 
@@ -12,7 +14,9 @@ struct Blur final : Layer {
   Blur(int64_t order, float scale) : order(order), scale(scale) {}
 
   Shape output(const Shape& in) const override { return {in.height - order, in.width - order, in.channels}; }
-  LayerTraits traits(const Shape&) const override { return {.curvature = Curvature::kNone, .discards_inputs = true}; }
+  LayerTraits traits(const Shape&) const override {
+    return {.curvature = Curvature::kNone, .discards_inputs = true, .is_cheap = true};
+  }
   void forward(const LayerContext& c) const override { run(c, c.x, c.y, false); }
   void backward(const LayerContext& c) const override { run(c, c.dx, c.dy, true); }
   void run(const LayerContext& c, const Tensor& x, const Tensor& y, bool backwards) const {
@@ -76,7 +80,7 @@ struct SqueezeExcitation final : Layer {
 /// earlier steps. The merged step runs at the position of the current layer, where all of its inputs exist.
 class Fuser {
  public:
-  Fuser(const Network& network, bool fuses)
+  Fuser(const Network& network, bool fuses, bool folds)
       : network_(network), readers_(count_readers(network)), steps_(network.values().size()) {
     for (const Node& node : network.nodes()) {
       if (node.traits.view) continue;
@@ -84,6 +88,7 @@ class Fuser {
       // The first rule that applies wins. If none does, the layer is a step of its own.
       for (const auto rule : {&Fuser::activation, &Fuser::residual, &Fuser::blur, &Fuser::squeeze_excitation})
         if (fuses && !step) step = (this->*rule)(node);
+      if (fuses && folds && !step) step = batch_norm(node);
       if (!step) step = node;
       step->output = node.output;
       step->out = node.out;
@@ -148,6 +153,15 @@ class Fuser {
     return {};
   }
 
+  /// Folds the batch norm `node` into the weights of the step before it.
+  std::optional<Node> batch_norm(const Node& node) {
+    const Node* const before = fusable_producer(node.inputs.front());
+    if (node.spec.type != "batch_norm" || !before) return {};
+    std::optional<Node> step = fold_batch_norm(*before, node);
+    if (step) take(before);
+    return step;
+  }
+
   /// Turns a 2 x 2 box blur into a Blur step, or merges a second box blur or a constant factor into the preceding Blur.
   std::optional<Node> blur(const Node& node) {
     const Node* const before = fusable_producer(node.inputs.front());
@@ -210,6 +224,8 @@ std::vector<int> count_readers(const Network& network) {
   return readers;
 }
 
-std::vector<Node> fuse_layers(const Network& network, bool fuses) { return Fuser(network, fuses).steps(); }
+std::vector<Node> fuse_layers(const Network& network, bool fuses, bool folds) {
+  return Fuser(network, fuses, folds).steps();
+}
 
 }  // namespace agon

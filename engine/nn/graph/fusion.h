@@ -15,6 +15,7 @@ std::vector<int> count_readers(const Network& network);
 ///   batch norm and an activation
 ///   one or two blurs (average pooling of 2 x 2 pixels with a stride of 1), and a constant scale
 ///   a frozen squeeze-and-excitation block
-std::vector<Network::Node> fuse_layers(const Network& network, bool fuses);
+///   with `folds`, which is for inference, a linear layer or a convolution, and batch norm
+std::vector<Network::Node> fuse_layers(const Network& network, bool fuses, bool folds = false);
 
 }  // namespace agon

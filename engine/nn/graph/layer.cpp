@@ -2,6 +2,14 @@
 
 namespace agon {
 
+LayerContext LayerContext::with_weights(const StridedPtr<float>& weights) const {
+  LayerContext inner = *this;
+  inner.parameters.front() = weights;
+  inner.lasting_weights = {weights.data, folded ? WeightLifetime::kConstant : WeightLifetime::kParameter};
+  inner.folded = {};
+  return inner;
+}
+
 LayerContext LayerContext::at_primal() const {
   LayerContext c = *primal;
   c.dy = dy;

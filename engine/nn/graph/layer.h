@@ -91,6 +91,9 @@ struct LayerContext {
   std::vector<StridedPtr<float>> parameters;  ///< in the order of Layer::parameters()
   StridedPtr<float> saved;                    ///< [R, saved_floats()], kept from forward to backward
   Epilogue epilogue;                          ///< to apply to y, without a bias; see LayerTraits::fuses
+  StridedPtr<float> folded;                   ///< [R, folded_floats()] as fold() has left it; null unless that has run
+  /// Names the array that keeps its values for more than one operation; see lifetime_of().
+  std::pair<const float*, WeightLifetime> lasting_weights = {};
 
   // Backward only.
 
@@ -128,6 +131,15 @@ struct LayerContext {
       op.cuda = [](const void* self, int64_t count, void* stream) -> int { return Pointer(self)->cuda(count, stream); };
     device.run(op);
   }
+  /// Returns how long `weights` keep their values, for a GEMM or a convolution.
+  WeightLifetime lifetime_of(const StridedPtr<float>& weights) const {
+    return weights.data == lasting_weights.first ? lasting_weights.second : WeightLifetime::kOperation;
+  }
+  /// Returns where a layer keeps what it derives from its parameters: in `folded` if that is set, and otherwise in the
+  /// `saved` of the ordinary forward pass.
+  StridedPtr<float> derived() const { return folded ? folded : (primal ? primal : this)->saved; }
+  /// Returns the arguments for a wrapped layer, with `weights` in derived() as its first parameter.
+  LayerContext with_weights(const StridedPtr<float>& weights) const;
   /// Returns the arguments of an ordinary backward() at the primal inputs, from dy to `dinputs`.
   LayerContext at_primal() const;
   /// Multiplies `values` [R, B, ...] in place by `factor`.
@@ -207,6 +219,12 @@ struct LayerTraits {
   bool keeps_output = false;  ///< backward() reads y, so the next layer must not overwrite it
   /// No pass after forward() reads the inputs, except for the gradients of parameters, so their memory can be reused.
   bool discards_inputs = false;
+  /// After forward(), only the gradients of parameters read x, and do so before dx is written, so x may alias dx. Only
+  /// Layer::double_backward() of a curved layer also reads the primal x.
+  bool x_may_alias_dx = false;
+  /// forward() and jvp() take about one pass over memory, and have no parameters, no saved values and no random
+  /// numbers. A backward pass may then compute a large output again, so that it need not be kept.
+  bool is_cheap = false;
   Fuses fuses = Fuses::kNothing;
   /// True if backward() supports LayerContext::optimizer. The gradient of the first parameter must then be x^T dy, with
   /// one row per sample and dy as backward() leaves it. A second parameter must be a bias.
@@ -237,6 +255,14 @@ class Layer {
   /// Queues the operations that compute c.dinputs and c.gradients, where requested, from c.dy. It is called only if
   /// at least one of these gradients is requested.
   virtual void backward(const LayerContext& c) const = 0;
+
+  // Inference with fixed weights; see BatchedModel::fix_weights().
+
+  /// Returns the size of LayerContext::folded, in floats per replica.
+  virtual int64_t folded_floats(const Shape& /*in*/) const { return 0; }
+  /// Queues the operations that compute c.folded from c.parameters: the part of forward() in evaluation mode that does
+  /// not depend on the inputs. It is called only if folded_floats() is positive.
+  virtual void fold(const LayerContext& /*c*/) const {}
 
   // The second-order rule. The defaults are right for a layer that is linear in its inputs.
 

@@ -408,6 +408,13 @@ std::shared_ptr<const Network> Network::resized(const std::vector<Shape>& shapes
   return other;
 }
 
+std::shared_ptr<const Network> Network::for_inference() const {
+  const auto other = std::make_shared<Network>(*this);
+  other->options_.twice_differentiable = false;
+  other->steps_ = fuse_layers(*other, options_.fuses, /*folds=*/true);
+  return other;
+}
+
 WeightRange Network::Node::weights(size_t first) const {
   WeightRange range;  // a layer's trained parameters are contiguous in the arena
   for (size_t p = first; p < parameters.size(); ++p) {

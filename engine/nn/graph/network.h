@@ -99,6 +99,8 @@ class Network {
   /// Builds the same layers for inputs of other `shapes`, with the same parameters at the same offsets; see
   /// BatchedModel::Pass::part. Throws Error(kUsage) if a layer cannot take them, or would need other parameters.
   std::shared_ptr<const Network> resized(const std::vector<Shape>& shapes) const;
+  /// Returns the same layers with other steps(), for forward passes in evaluation mode after Layer::fold().
+  std::shared_ptr<const Network> for_inference() const;
   Network(const Network&);
   ~Network();
 

@@ -30,7 +30,9 @@ class FilteredResampling final : public Layer {
       fail(ErrorCode::kUsage, "{}: the output is empty for an input of {} with padding {}", where_, in.text(), pad_);
     return {side(in.height), side(in.width), in.channels};
   }
-  LayerTraits traits(const Shape&) const override { return {.curvature = Curvature::kNone, .discards_inputs = true}; }
+  LayerTraits traits(const Shape&) const override {
+    return {.curvature = Curvature::kNone, .discards_inputs = true, .is_cheap = true};
+  }
 
   void forward(const LayerContext& c) const override { run(c, c.x, c.y, /*backwards=*/upsamples_); }
   void backward(const LayerContext& c) const override { run(c, c.dy, c.dx, /*backwards=*/!upsamples_); }

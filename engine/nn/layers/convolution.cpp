@@ -57,6 +57,7 @@ class ConvolutionBase : public BiasedLayer {
     return {.curvature = Curvature::kNone,
             .geometry = LayerGeometry{kind, kernel_, stride_, pad_},
             .discards_inputs = true,
+            .x_may_alias_dx = true,
             .fuses = Fuses::kEpilogue};
   }
 
@@ -88,7 +89,8 @@ class ConvolutionBase : public BiasedLayer {
                                   .precision = c.precision,
                                   .intra_op = c.intra_op,
                                   .epilogue = epilogue,
-                                  .groups = groups_});
+                                  .groups = groups_,
+                                  .w_lifetime = c.lifetime_of(w)});
   }
   /// Returns the weight, which is [Kh, Kw, image channels / groups, map channels], and the bias if there is one.
   std::vector<Parameter> weight_and_bias(int64_t image_channels, int64_t map_channels) const {

@@ -34,10 +34,15 @@ class Equalized final : public Layer {
     return traits;
   }
 
-  void forward(const LayerContext& c) const override {
+  int64_t folded_floats(const Shape&) const override { return offset(parameters_.size()); }
+  void fold(const LayerContext& c) const override {
     const LayerContext inner = with_scaled_parameters(c);
     for (size_t i = 0; i < parameters_.size(); ++i) scale(c, i, c.parameters[i], inner.parameters[i]);
-    layer_->forward(inner);
+  }
+
+  void forward(const LayerContext& c) const override {
+    if (!c.folded) fold(c);
+    layer_->forward(with_scaled_parameters(c));
   }
   void backward(const LayerContext& c) const override {
     layer_->backward(with_scaled_parameters(c));
@@ -67,12 +72,11 @@ class Equalized final : public Layer {
     const std::vector<int64_t> size{parameters_[parameter].size()};
     c.math().assign({to, size}, factors_[parameter] * Factor(View(from, size)));
   }
-  /// Returns `c` with the parameters replaced by their scaled copies, which forward() has saved. A Jacobian-vector
-  /// product reuses the copies of the primal pass.
+  /// Returns `c` with the parameters replaced by their scaled copies.
   LayerContext with_scaled_parameters(const LayerContext& c) const {
-    const StridedPtr<float> saved = c.primal ? c.primal->saved : c.saved;
-    LayerContext inner = c;
-    for (size_t i = 0; i < parameters_.size(); ++i) inner.parameters[i] = {saved.data + offset(i), saved.stride};
+    const StridedPtr<float> saved = c.derived();
+    LayerContext inner = c.with_weights(saved);
+    for (size_t i = 1; i < parameters_.size(); ++i) inner.parameters[i] = {saved.data + offset(i), saved.stride};
     return inner;
   }
 

@@ -48,7 +48,8 @@ class Linear final : public BiasedLayer {
                            .c = c.y.block(),
                            .precision = c.precision,
                            .intra_op = c.intra_op,
-                           .epilogue = epilogue});
+                           .epilogue = epilogue,
+                           .b_lifetime = c.lifetime_of(c.parameters[0])});
   }
 
   void backward(const LayerContext& c) const override {
@@ -64,7 +65,8 @@ class Linear final : public BiasedLayer {
                              .c = c.dx.block(),
                              .precision = c.precision,
                              .intra_op = c.intra_op,
-                             .epilogue = c.dx_epilogue});
+                             .epilogue = c.dx_epilogue,
+                             .b_lifetime = c.lifetime_of(c.parameters[0])});
     if (c.optimizer)  // Computes dW and applies the optimizer in one kernel.
       c.device.run(ops::DenseStep{.replicas = c.replicas,
                                   .rows = rows(c),

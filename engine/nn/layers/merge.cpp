@@ -74,6 +74,7 @@ class Mul final : public BilinearLayer {
   LayerTraits traits(const Shape& in) const override {
     LayerTraits traits = BilinearLayer::traits(in);
     traits.computes = Computes::kProduct;
+    traits.is_cheap = true;
     return traits;
   }
 
@@ -104,7 +105,8 @@ class Cat final : public Layer {
 
   Shape output(const Shape& in) const override { return {in.height, in.width, begin_.back()}; }
   LayerTraits traits(const Shape&) const override {
-    return {.curvature = Curvature::kNone, .computes = Computes::kConcatenation, .discards_inputs = true};
+    return {
+        .curvature = Curvature::kNone, .computes = Computes::kConcatenation, .discards_inputs = true, .is_cheap = true};
   }
   void forward(const LayerContext& c) const override {
     for (size_t i = 0; i < c.inputs.size(); ++i) c.math().assign(part(c.y, i), c.inputs[i]);

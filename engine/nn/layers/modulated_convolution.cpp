@@ -31,17 +31,20 @@ class DemodulatedConvolution final : public Layer {
   std::vector<Parameter> parameters(const Shape&) const override { return {weight_}; }
   int64_t saved_floats(const Shape&, int64_t batch, int64_t) const override { return in_ * out_ + batch * out_; }
   LayerTraits traits(const Shape&) const override {
-    return {.curvature = Curvature::kCurved, .has_products = true, .keeps_output = true};
+    return {.curvature = Curvature::kCurved, .has_products = true, .keeps_output = true, .x_may_alias_dx = true};
+  }
+  int64_t folded_floats(const Shape&) const override { return in_ * out_; }
+  void fold(const LayerContext& c) const override {
+    c.math().assign(squares(c), weights(c.parameters[0]) * weights(c.parameters[0]));
   }
 
   /// Computes the demodulation d = 1 / sqrt(s^2 A + epsilon) from the style s and the summed squared weights A, and
   /// scales the convolution by it.
   void forward(const LayerContext& c) const override {
     const Math math = c.math();
-    const View W = weights(c.parameters[0]);
     const View s = c.inputs[1];
     const View d = demodulation(c);
-    math.assign(squares(c), W * W);
+    if (!c.folded) fold(c);
     c.device.run(ops::Fill{c.replicas, c.batch * out_, d.data, kEpsilon});
     times_squares(c, math.evaluate(s.sizes, s * s), d, /*accumulate=*/true);
     math.assign(d, apply(Function::kRsqrt, d));
@@ -126,15 +129,12 @@ class DemodulatedConvolution final : public Layer {
   bool is_transposed() const { return geometry_.kind == LayerGeometry::Kind::kConvTranspose; }
   View weights(const StridedPtr<float>& memory) const { return {memory, weight_.dims}; }
 
-  /// Returns A, the squared weights summed over the kernel, with the channel axes in the order of the weights. A
-  /// Jacobian-vector product reuses the A of the primal pass.
-  View squares(const LayerContext& c) const {
-    return {c.primal ? c.primal->saved : c.saved, {weight_.dims[2], weight_.dims[3]}};
-  }
+  /// Returns A, the squared weights summed over the kernel, with the channel axes in the order of the weights.
+  View squares(const LayerContext& c) const { return {c.derived(), {weight_.dims[2], weight_.dims[3]}}; }
   /// Returns the demodulation factors d [B, 1, 1, Cout], which are saved after A.
   View demodulation(const LayerContext& c) const {
-    const StridedPtr<float> A = squares(c).data;
-    return {{A.data + in_ * out_, A.stride}, {c.batch, 1, 1, out_}};
+    const StridedPtr<float> saved = c.primal ? c.primal->saved : c.saved;
+    return {{saved.data + in_ * out_, saved.stride}, {c.batch, 1, 1, out_}};
   }
   /// Returns the relative change of the demodulation, r = d' / d [B, 1, 1, Cout].
   View rate(const LayerContext& c) const {

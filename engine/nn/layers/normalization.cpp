@@ -135,6 +135,19 @@ class BatchNorm : public Normalization {
                   {{"epsilon", epsilon_}});
   }
 
+  /// Computes the scale [C] and the shift [C] of evaluation mode, for the layer before it.
+  void fold(const LayerContext& c) const override {
+    const int64_t C = c.y.shape.channels;
+    const Math math = c.math();
+    const auto parameter = [&](size_t i) { return View(c.parameters[i], {C}); };
+    const View scale(c.folded, {C}), shift({c.folded.data + C, c.folded.stride}, {C});
+    const View variance = filled(c, {C}, epsilon_);
+    math.add(variance, parameter(kRunningVar));
+    math.assign(scale, apply(Function::kRsqrt, variance) * parameter(kWeight));
+    math.assign(shift, parameter(kBias));
+    math.add(shift, -1 * Factor(parameter(kRunningMean)) * scale);
+  }
+
   void forward(const LayerContext& c) const override { normalize(c, c.y.block(), c.parameters[0], c.parameters[1]); }
   void backward(const LayerContext& c) const override {
     const bool param_grads = !c.gradients.empty();
@@ -236,6 +249,7 @@ class PlainBatchNorm final : public BatchNorm {
                   {o.x, constant(1), constant(0), o.prefix + "running_mean", o.prefix + "running_var"},
                   {{"epsilon", epsilon_}});
   }
+  void fold(const LayerContext& c) const override { BatchNorm::fold(with_constants(c)); }
   void forward(const LayerContext& c) const override { BatchNorm::forward(with_constants(c)); }
   void backward(const LayerContext& c) const override { BatchNorm::backward(with_constants(c)); }
 
@@ -245,7 +259,7 @@ class PlainBatchNorm final : public BatchNorm {
   }
   void gain_gradient(const LayerContext&, const Tensor&) const override {}
   static LayerContext with_constants(LayerContext c) {
-    const int64_t C = c.x.shape.channels;
+    const int64_t C = c.y.shape.channels;
     c.parameters.insert(c.parameters.begin(), {filled(c, {C}, 1).data, filled(c, {C}, 0).data});
     c.gradients.clear();
     return c;

@@ -22,7 +22,9 @@ class Pad2d final : public Layer {
   Shape output(const Shape& in) const override {
     return {before_.height + in.height + after_.height, before_.width + in.width + after_.width, in.channels};
   }
-  LayerTraits traits(const Shape&) const override { return {.curvature = Curvature::kNone, .discards_inputs = true}; }
+  LayerTraits traits(const Shape&) const override {
+    return {.curvature = Curvature::kNone, .discards_inputs = true, .is_cheap = true};
+  }
 
   void forward(const LayerContext& c) const override {
     if (!reflects_) c.device.run(ops::Fill{c.replicas, c.y.size_per_replica(), c.y.block()});

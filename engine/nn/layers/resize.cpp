@@ -23,7 +23,8 @@ class Resize final : public Layer {
   LayerTraits traits(const Shape&) const override {
     return {.curvature = Curvature::kNone,
             .computes = mode_ == Mode::kArea && size_.area() == 1 ? Computes::kGlobalMean : Computes::kOther,
-            .discards_inputs = true};
+            .discards_inputs = true,
+            .is_cheap = true};
   }
 
   void forward(const LayerContext& c) const override {

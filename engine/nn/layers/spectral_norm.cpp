@@ -79,8 +79,11 @@ class SpectralNorm final : public Layer {
     return layer_->to_onnx(o);
   }
 
+  int64_t folded_floats(const Shape& in) const override { return saved_floats(in, 0, 0); }
+  void fold(const LayerContext& c) const override { normalize(c); }
+
   void forward(const LayerContext& c) const override {
-    normalize(c);
+    if (!c.folded) normalize(c);
     layer_->forward(with_normalized_weights(c));
   }
   void backward(const LayerContext& c) const override { differentiate(c, &Layer::backward); }
@@ -102,7 +105,7 @@ class SpectralNorm final : public Layer {
     if (c.gradients.empty()) return;
     if (transposes) c.math().assign(View(c.gradients.front(), weight_.dims), as_stored(inner.gradients.front()));
     const Matrix w = matrix();
-    const StridedPtr<float> saved = saved_in(c);
+    const StridedPtr<float> saved = c.derived();
     c.device.run(ops::SpectralGrad{.replicas = c.replicas,
                                    .rows = w.rows,
                                    .cols = w.cols,
@@ -113,7 +116,7 @@ class SpectralNorm final : public Layer {
                                    .sigma = w.sigma(saved)});
   }
 
-  /// Describes W [rows, cols] and the layout of LayerContext::saved: W / sigma, sigma, one matrix-vector product.
+  /// Describes W [rows, cols] and the layout of LayerContext::derived(): W / sigma, sigma, one matrix-vector product.
   struct Matrix {
     int64_t floats() const { return rows * cols + 1 + rows + cols; }
     StridedPtr<float> sigma(const StridedPtr<float>& saved) const { return {saved.data + rows * cols, saved.stride}; }
@@ -131,14 +134,8 @@ class SpectralNorm final : public Layer {
     return View(weights, {dims[0], dims[1], dims[3], dims[2]}).permute({0, 1, 3, 2});
   }
 
-  /// Returns the normalized weights. A Jacobian-vector product reuses those of the primal pass.
-  static StridedPtr<float> saved_in(const LayerContext& c) { return c.primal ? c.primal->saved : c.saved; }
-
   LayerContext with_normalized_weights(const LayerContext& c) const {
-    LayerContext inner = c;
-    inner.parameters.front() = saved_in(c);
-    if (is_transposed_) inner.parameters.front().data += matrix().floats();
-    return inner;
+    return c.with_weights({c.derived().data + (is_transposed_ ? matrix().floats() : 0), c.derived().stride});
   }
 
   /// Saves W / sigma, after one power iteration if training. A transposed convolution also gets a copy in its layout.
@@ -150,15 +147,15 @@ class SpectralNorm final : public Layer {
                                    .w = c.parameters.front(),
                                    .u = singular_u(c),
                                    .v = singular_v(c),
-                                   .y = c.saved,
-                                   .sigma = w.sigma(c.saved),
-                                   .workspace = w.product(c.saved),
+                                   .y = c.derived(),
+                                   .sigma = w.sigma(c.derived()),
+                                   .workspace = w.product(c.derived()),
                                    .updates = c.training,
                                    .intra_op = c.intra_op});
     if (!is_transposed_) return;
     const std::vector<int64_t>& dims = weight_.dims;
     c.math().assign(View(with_normalized_weights(c).parameters.front(), {dims[0], dims[1], dims[3], dims[2]}),
-                    View(c.saved, dims).permute({0, 1, 3, 2}));
+                    View(c.derived(), dims).permute({0, 1, 3, 2}));
   }
 
   const std::unique_ptr<Layer> layer_;

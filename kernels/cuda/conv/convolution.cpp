@@ -36,7 +36,9 @@ std::vector<Algo> convolution_algos(Context& context, const ops::Convolution& op
 void launch(Context& context, const ops::Convolution& op) {
   check_output_size(op);
   if (op.replicas == 0 || op.batch == 0) return;
-  context.autotuner().run(fmt::format("R{} {}", op.replicas, shape_of(op)), op, convolution_algos, context);
+  context.autotuner().run(
+      fmt::format("R{} {}{}", op.replicas, shape_of(op), workspace::shares_weights(op) ? " shared" : ""), op,
+      convolution_algos, context);
 }
 
 }  // namespace agon::cuda

@@ -198,45 +198,72 @@ void CudnnPlan::run(cudnnHandle_t cudnn, float* x, float* w, float* y, void* wor
   }
 }
 
-/// Queues a convolution as one cuDNN call per replica. agon stores weights as [Kh Kw Cin, Cout] and cuDNN as [Cout, Kh
-/// Kw Cin], so the weights are transposed before the calls, or their gradient after them.
-void convolve_cudnn(Context& context, cudnnHandle_t cudnn, const CudnnPlan& plan, const ops::Convolution& op) {
-  const int64_t taps = op.kernel.area() * op.in_channels / op.groups;
-  // The scratch memory holds the transposed weights of each replica, aligned to 64 floats, and then cuDNN's workspace.
-  const int64_t replica_floats = (taps * op.out_channels + 63) / 64 * 64;
-  const size_t weight_bytes = static_cast<size_t>(op.replicas * replica_floats) * sizeof(float);
-  auto* w = static_cast<float*>(context.scratch(weight_bytes + plan.workspace()));
-  void* workspace = reinterpret_cast<char*>(w) + weight_bytes;
-  const StridedPtr<float> transposed{w, replica_floats};
-  const bool reads_weights = op.direction != Direction::kWeightGrad;
-  if (reads_weights) transpose(context, op.replicas, 1, taps, op.out_channels, op.w, transposed);
-  for (int64_t r = 0; r < op.replicas; ++r) plan.run(cudnn, op.x.at(r), transposed.at(r), op.y.at(r), workspace);
-  if (!reads_weights) transpose(context, op.replicas, 1, op.out_channels, taps, transposed, op.w);
+// agon stores weights as [Kh Kw Cin, Cout] and cuDNN as [Cout, Kh Kw Cin], so the weights are transposed before the
+// calls, or their gradient after them.
+
+/// Returns the weights of `op` in cuDNN's layout, with the stride of `scratch`. They go to the operation's WeightCopy,
+/// unless that holds them already, and to `scratch` if there is none. A weight gradient only gets the memory.
+StridedPtr<float> weights_for_cudnn(Context& context, const ops::Convolution& op, StridedPtr<float> scratch) {
+  if (op.direction == Direction::kWeightGrad) return scratch;
+  const bool is_shared = workspace::shares_weights(op);
+  StridedPtr<float> to{scratch.data, is_shared ? 0 : scratch.stride};
+  WeightCopy* const copy = context.weight_copy;
+  const bool has_copy = copy && copy->source == op.w.data;  // The autotuner's check has other operands.
+  if (has_copy) to.data = static_cast<float*>(context.weight_copies(copy->total_bytes)) + copy->offset / sizeof(float);
+  if (has_copy && copy->stride == to.stride) return to;
+  transpose(context, is_shared ? 1 : op.replicas, 1, workspace::weight_floats(op) / op.out_channels, op.out_channels,
+            op.w, to);
+  if (has_copy) copy->stride = to.stride;
+  return to;
 }
 
-/// Returns one convolution whose groups of channels are the replicas of `op`. Its operands are not set.
-ops::Convolution as_groups(ops::Convolution op) {
-  op.in_channels *= op.replicas;
-  op.out_channels *= op.replicas;
-  op.groups *= op.replicas;
+/// Writes cuDNN's `w` to op.w if it is the result.
+void store_weight_gradient(Context& context, const ops::Convolution& op, const StridedPtr<float>& w) {
+  if (op.direction == Direction::kWeightGrad)
+    transpose(context, op.replicas, 1, op.out_channels, workspace::weight_floats(op) / op.out_channels, w, op.w);
+}
+
+/// Queues a convolution as one cuDNN call per replica.
+void convolve_cudnn(Context& context, cudnnHandle_t cudnn, const CudnnPlan& plan, const ops::Convolution& op) {
+  // The scratch memory holds the transposed weights, and then cuDNN's workspace.
+  const size_t weight_bytes = workspace::transposed_bytes(op);
+  auto* const scratch = static_cast<float*>(context.scratch(weight_bytes + plan.workspace()));
+  const StridedPtr<float> w = weights_for_cudnn(context, op, {scratch, workspace::transposed_stride(op)});
+  for (int64_t r = 0; r < op.replicas; ++r)
+    plan.run(cudnn, op.x.at(r), w.at(r), op.y.at(r), scratch + weight_bytes / sizeof(float));
+  store_weight_gradient(context, op, w);
+}
+
+/// Returns one convolution that does the work of all replicas of `op`. Its operands are not set.
+ops::Convolution as_one_replica(ops::Convolution op) {
+  if (workspace::shares_weights(op)) {
+    op.batch *= op.replicas;
+  } else {
+    op.in_channels *= op.replicas;
+    op.out_channels *= op.replicas;
+    op.groups *= op.replicas;
+  }
   op.replicas = 1;
   return op;
 }
 
-/// Queues the convolutions of all replicas as one grouped cuDNN call. That call needs x and y as [pixels, R, C] instead
-/// of [R, pixels, C], so the operands go through copies in scratch memory.
+/// Queues the convolutions of all replicas as one cuDNN call. One batch needs x and y without gaps between the
+/// replicas, and groups need them as [pixels, R, C] instead of [R, pixels, C], so they go through copies in scratch
+/// memory.
 void convolve_grouped(Context& context, cudnnHandle_t cudnn, const CudnnPlan& plan, const ops::Convolution& op) {
-  const int64_t R = op.replicas, taps = op.kernel.area() * op.in_channels / op.groups, weights = taps * op.out_channels;
+  const int64_t R = op.replicas;
   const int64_t x_pixels = op.batch * op.height * op.width, y_pixels = op.batch * op.out_height * op.out_width;
   // The scratch memory holds w, x, y and cuDNN's workspace, each aligned to 64 floats.
   const auto aligned = [&](int64_t floats) { return (R * floats + 63) / 64 * 64; };
-  const int64_t x_at = aligned(weights), y_at = x_at + aligned(x_pixels * op.in_channels),
+  const int64_t x_at = workspace::transposed_bytes(op) / 4, y_at = x_at + aligned(x_pixels * op.in_channels),
                 end = y_at + aligned(y_pixels * op.out_channels);
-  auto* w = static_cast<float*>(context.scratch(static_cast<size_t>(end) * sizeof(float) + plan.workspace()));
-  // Copies x or y from agon's layout to the grouped one, or back if it is the output. Axpby with a = 0 is a strided
+  auto* const scratch =
+      static_cast<float*>(context.scratch(static_cast<size_t>(end) * sizeof(float) + plan.workspace()));
+  // Copies x or y from agon's layout to that of the call, or back if it is the output. Axpby with a = 0 is a strided
   // copy.
   const auto permute = [&](const StridedPtr<float>& original, float* grouped, int64_t pixels, int64_t C,
                            bool is_output) {
+    if (workspace::shares_weights(op)) C *= std::exchange(pixels, 1);
     const StridedPtr<float> copy{grouped, C};
     launch(context, is_output
                         ? ops::Axpby{R, C, copy, original, /*a=*/0.f, /*b=*/1.f, /*intra_op=*/false, pixels, R * C, C}
@@ -244,16 +271,14 @@ void convolve_grouped(Context& context, cudnnHandle_t cudnn, const CudnnPlan& pl
   };
   const bool writes_x = op.direction == Direction::kInputGrad;
   const bool writes_y = op.direction == Direction::kForward;
-  const bool writes_w = op.direction == Direction::kWeightGrad;
-  const StridedPtr<float> transposed{w, weights};
 
-  if (!writes_x) permute(op.x, w + x_at, x_pixels, op.in_channels, /*is_output=*/false);
-  if (!writes_y) permute(op.y, w + y_at, y_pixels, op.out_channels, /*is_output=*/false);
-  if (!writes_w) transpose(context, R, 1, taps, op.out_channels, op.w, transposed);
-  plan.run(cudnn, w + x_at, w, w + y_at, w + end);
-  if (writes_x) permute(op.x, w + x_at, x_pixels, op.in_channels, /*is_output=*/true);
-  if (writes_y) permute(op.y, w + y_at, y_pixels, op.out_channels, /*is_output=*/true);
-  if (writes_w) transpose(context, R, 1, op.out_channels, taps, transposed, op.w);
+  if (!writes_x) permute(op.x, scratch + x_at, x_pixels, op.in_channels, /*is_output=*/false);
+  if (!writes_y) permute(op.y, scratch + y_at, y_pixels, op.out_channels, /*is_output=*/false);
+  const StridedPtr<float> w = weights_for_cudnn(context, op, {scratch, workspace::weight_floats(op)});
+  plan.run(cudnn, scratch + x_at, w.data, scratch + y_at, scratch + end);
+  if (writes_x) permute(op.x, scratch + x_at, x_pixels, op.in_channels, /*is_output=*/true);
+  if (writes_y) permute(op.y, scratch + y_at, y_pixels, op.out_channels, /*is_output=*/true);
+  store_weight_gradient(context, op, w);
 }
 
 /// Creates a cuDNN handle for the stream of `context`. Logs a warning and returns null if cuDNN was built for another
@@ -318,12 +343,10 @@ std::function<void()> Cudnn::prepare(Context& context, const ops::Convolution& o
   if (!state_ && !context.capturing) {
     state_ = std::make_shared<State>();
     state_->handle = create_handle(context);
-    size_t available = 0, total = 0;
-    check(cudaMemGetInfo(&available, &total), "initializing cuDNN");
-    state_->max_workspace = workspace::cudnn_bytes(total);
+    state_->max_workspace = workspace::cudnn_bytes(context.total_memory());
   }
   if (!state_ || !state_->handle) return nullptr;
-  const ops::Convolution call = grouped ? as_groups(op) : op;
+  const ops::Convolution call = grouped ? as_one_replica(op) : op;
   const std::pair key{shape_of(call), rank};
   auto known = state_->plans.find(key);
   if (known == state_->plans.end() && !context.capturing)

@@ -19,9 +19,9 @@ class Cudnn {
   static std::string version();
 
   /// Returns a function that queues the convolution without its epilogue; `op` must outlive it. It makes one call per
-  /// replica or, if `grouped`, one call with the replicas as groups of channels. `rank` 0 takes the algorithm that
-  /// cuDNN expects to be the fastest, 1 the next, and so on. Returns null if cuDNN cannot compute
-  /// the operation in that way, or is missing or unusable. Warns once if it is unusable.
+  /// replica or, if `grouped`, one call for all: as one batch if they share their weights, and else as groups of
+  /// channels. `rank` 0 takes the algorithm that cuDNN expects to be the fastest, 1 the next, and so on. Returns null
+  /// if cuDNN cannot compute the operation in that way, or is missing or unusable. Warns once if it is unusable.
   std::function<void()> prepare(Context& context, const ops::Convolution& op, bool grouped, int rank);
 
  private:

@@ -1,6 +1,7 @@
 // The operands are small integers, so that products are exact in tf32, and sums in fp32 whatever their order and
 // rounding mode. Where the algorithms differ, the host computes the element in integers.
 #include "kernels/cuda/runtime/algo_check.h"
+#include "kernels/common/workspace.h"
 
 #include <algorithm>
 #include <array>
@@ -209,6 +210,8 @@ std::shared_ptr<float> allocate_operands(size_t bytes, Context& context) {
 
 template <class Op>
 RejectedAlgos check_algos(Op op, std::vector<Algo> (*algos_of)(Context&, const Op&), Context& context) {
+  bool shares_b = false;  // The algorithms then take other paths.
+  if constexpr (requires { workspace::shares_weights(op); }) shares_b = workspace::shares_weights(op);
   const Extent extent = rebind(op, {}, {}, {});
   if (op.replicas * extent.c == 0) return {};
   // Allocate the two inputs and the output in one block, and fill the inputs with small integers.
@@ -217,7 +220,7 @@ RejectedAlgos check_algos(Op op, std::vector<Algo> (*algos_of)(Context&, const O
                 c_floats = (op.replicas - 1) * stride + extent.c;
   const std::shared_ptr<float> operands = allocate_operands((a_floats + b_floats + c_floats) * sizeof(float), context);
   float* const c = operands.get() + a_floats + b_floats;
-  rebind(op, {operands.get(), kShift}, {operands.get() + a_floats, kShift}, {c, stride});
+  rebind(op, {operands.get(), kShift}, {operands.get() + a_floats, shares_b ? 0 : kShift}, {c, stride});
   const Operand a(65521, std::max<int64_t>(1, extent.terms)), b(65519, std::max<int64_t>(1, extent.terms));
   a.write(operands.get(), a_floats, context.stream());
   b.write(operands.get() + a_floats, b_floats, context.stream());
@@ -241,7 +244,7 @@ RejectedAlgos check_algos(Op op, std::vector<Algo> (*algos_of)(Context&, const O
     const int64_t replica = windows.index(i) / stride;
     int64_t sum = 0;
     for_each_term(op, windows.index(i) % stride,
-                  [&](int64_t in_a, int64_t in_b) { sum += a.at(replica, in_a) * b.at(replica, in_b); });
+                  [&](int64_t in_a, int64_t in_b) { sum += a.at(replica, in_a) * b.at(shares_b ? 0 : replica, in_b); });
     for (const auto& [name, found] : results)
       if (!(std::abs(found[i] - static_cast<double>(sum)) <= tolerance(name, op.precision, extent.terms)))
         rejected.wrong.insert(name);

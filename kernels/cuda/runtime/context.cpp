@@ -24,6 +24,7 @@ int compute_capability_of(int index) {
 
 Context::Context(int index, const std::string& name)
     : compute_capability_(compute_capability_of(index)),
+      total_memory_(static_cast<int64_t>(properties_of(index).totalGlobalMem)),
       stream_(index),
       memory_(name, stream_),
       datasets_(memory_, name),
@@ -57,6 +58,11 @@ bool Context::grow(Workspace& workspace, size_t bytes) {
 void* Context::scratch(size_t bytes) {
   grow(scratch_, bytes);
   return scratch_.data;
+}
+
+void* Context::weight_copies(size_t bytes) {
+  grow(weight_copies_, bytes);
+  return weight_copies_.data;
 }
 
 uint32_t* Context::counters(int64_t count) {

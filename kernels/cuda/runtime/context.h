@@ -3,6 +3,7 @@
 // The per-GPU state that launchers use, and the declarations of all launchers.
 
 #include <cstdint>
+#include <optional>
 #include <string>
 
 #include "kernels/common/elementwise_chain.h"
@@ -18,6 +19,14 @@
 
 namespace agon::cuda {
 
+/// Locates weights in cuDNN's layout that several operations share; see TransposedWeights.
+struct WeightCopy {
+  const float* source = nullptr;  ///< the weights in agon's layout
+  int64_t offset = 0;             ///< bytes into Context::weight_copies()
+  int64_t total_bytes = 0;        ///< of all copies of the list
+  std::optional<int64_t> stride;  ///< floats between its replicas, once an operation has filled it
+};
+
 /// Owns the stream, library handles, allocator and workspace of one GPU.
 class Context {
  public:
@@ -29,6 +38,8 @@ class Context {
 
   /// Returns the GPU's compute capability, such as 75 for a T4.
   int compute_capability() const { return compute_capability_; }
+  /// Returns the bytes of the GPU's memory.
+  int64_t total_memory() const { return total_memory_; }
   /// Returns the stream on which all work is queued.
   cudaStream_t stream() const { return stream_; }
   /// Returns the cuBLAS handle.
@@ -55,13 +66,16 @@ class Context {
   }
   /// Returns `count` counters for is_last_block(), which are zero between launches. Grows as scratch() does.
   uint32_t* counters(int64_t count);
+  /// Returns the memory of each WeightCopy, which is valid until the next list of operations. Grows as scratch() does.
+  void* weight_copies(size_t bytes);
   /// Returns the mapped host memory in which kernels report invalid data.
   DeviceError* device_error() const { return device_error_; }
   /// Returns a counter that changes whenever memory moves, which invalidates all captured graphs.
   int generation() const { return generation_ + memory_.trims() + datasets_.removals(); }
 
-  bool capturing = false;  ///< true while a graph is being captured
-  DeviceMixing mixing;     ///< mixing matrix of the operation being launched, if any
+  bool capturing = false;             ///< true while a graph is being captured
+  DeviceMixing mixing;                ///< mixing matrix of the operation being launched, if any
+  WeightCopy* weight_copy = nullptr;  ///< of the operation being launched, if any
 
  private:
   struct Workspace {
@@ -72,6 +86,7 @@ class Context {
   bool grow(Workspace& workspace, size_t bytes);
 
   int compute_capability_;
+  int64_t total_memory_;
   Stream stream_;
   CachingAllocator memory_;
   Datasets datasets_;
@@ -79,7 +94,7 @@ class Context {
   Cudnn cudnn_;
   cublasHandle_t blas_ = nullptr;
   void* blas_workspace_ = nullptr;
-  Workspace scratch_, counters_;
+  Workspace scratch_, counters_, weight_copies_;
   DeviceError* device_error_ = nullptr;
   int generation_ = 0;
 };

@@ -7,6 +7,8 @@
 #include <optional>
 #include <utility>
 
+#include "kernels/common/workspace.h"
+#include "kernels/cuda/conv/transposed_weights.h"
 #include "kernels/cuda/fusion.h"
 #include "kernels/error.h"
 #include "kernels/runtime/log.h"
@@ -54,9 +56,11 @@ bool launch_fused(Context& context, const Operation& a, const Operation& b) {
 
 /// Launches operations in order, fusing pairs where possible. matrices[i] belongs to the i-th mixing operation.
 void launch_all(Context& context, const std::vector<Operation>& operations, const std::vector<DeviceMixing>& matrices) {
+  TransposedWeights transposed(operations, workspace::max_transposed_bytes(context.total_memory()));
   size_t next_matrix = 0;
   for (size_t i = 0; i < operations.size(); ++i) {
     const Operation& operation = operations[i];
+    context.weight_copy = transposed.of(i);
     if (mixes(operation)) context.mixing = matrices[next_matrix++];
     if (i + 1 < operations.size() && launch_fused(context, operation, operations[i + 1])) {
       ++i;  // The second operation of the pair has been launched too, so skip it and its matrix.
