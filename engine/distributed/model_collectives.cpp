@@ -240,16 +240,16 @@ void broadcast(World& world, const BatchedModel& server, BatchedModel& models, M
     if (count == 0 || (to.*array).count == 0) continue;
     const ReplicaRows<float>& target = (to.*array).rows;
     const StridedPtr<float> source = rounded_for_sending(world, (from.*array).rows.data, count, precision);
-    // Each rank receives the model once, into its first replica.
+    // Each rank receives the model once, and not into a replica, because a failure may interrupt the transfer.
+    float* const received =
+        receivers.contains(world.processes().rank()) ? world.router().staging<float>(count) : nullptr;
     MessageBatch messages = world.router().messages(precision);
     for (const int rank : receivers)
-      messages.add(Membership::server_rank(), source.data, rank,
-                   rank == world.processes().rank() ? target.at(0) : nullptr, /*rows=*/1, count);
+      messages.add(Membership::server_rank(), source.data, rank, rank == world.processes().rank() ? received : nullptr,
+                   /*rows=*/1, count);
     messages.broadcast();
-    // Fill the local replicas: on the server's rank from its model, and elsewhere from the first replica.
-    const int64_t filled_replicas = world.is_server() ? 0 : 1;
-    const StridedPtr<float> local_source = world.is_server() ? source : StridedPtr<float>(target);
-    if (models.replicas() > filled_replicas) world.device().run(ops::Mix{count, local_source, target, copy_first_row});
+    const StridedPtr<float> local_source = world.is_server() ? source : StridedPtr<float>{received, count};
+    if (models.replicas() > 0) world.device().run(ops::Mix{count, local_source, target, copy_first_row});
   }
   world.router().round_to(precision, Router::Leg::kDownload, to, models.replicas());
   world.accounting().record_broadcast(models.model_floats(/*with_optimizer_state=*/false), precision, kind);

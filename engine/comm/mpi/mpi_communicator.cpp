@@ -5,7 +5,6 @@
 #include <chrono>
 #include <cstdio>
 #include <cstdlib>
-#include <map>
 #include <memory>
 #include <thread>
 #include <utility>
@@ -13,6 +12,7 @@
 
 #include "engine/comm/communicator.h"
 #include "engine/comm/environment.h"
+#include "engine/comm/mpi/staged_transfers.h"
 #include "engine/comm/plain_collectives.h"
 #include "engine/comm/transport.h"
 #include "kernels/error.h"
@@ -20,9 +20,9 @@
 namespace agon {
 namespace {
 
-constexpr size_t kMaxBytes = size_t{1} << 30;      // per MPI message, because counts are ints
-constexpr size_t kMaxKeptBytes = size_t{1} << 28;  // of staging memory between exchanges
-constexpr int kTags = 32767;                       // the minimum MPI_TAG_UB that the standard guarantees
+constexpr size_t kMaxBytes = size_t{1} << 30;  // per MPI message, because counts are ints
+constexpr size_t kSpinPolls = 2'000;
+constexpr int kTags = 32767;  // the minimum MPI_TAG_UB that the standard guarantees
 
 void check_mpi(int code, const char* what) {
   if (code == MPI_SUCCESS) return;
@@ -30,6 +30,15 @@ void check_mpi(int code, const char* what) {
   int length = 0;
   MPI_Error_string(code, text, &length);
   fail(ErrorCode::kRun, "MPI could not {}: {}", what, std::string(text, static_cast<size_t>(length)));
+}
+
+/// Waits after poll number `polls`. Spins at first, and then sleeps: the peer may be running on the same core.
+void back_off(size_t polls, size_t spin_polls) {
+  constexpr size_t kYieldEvery = 64;
+  if (polls > spin_polls)
+    std::this_thread::sleep_for(std::chrono::microseconds(20));
+  else if (polls % kYieldEvery == 0)
+    std::this_thread::yield();
 }
 
 /// Sends messages over MPI. Delegates failure detection, control requests and shutdown to `control`, if there is one.
@@ -59,13 +68,10 @@ class MpiCommunicator final : public Communicator, public PlainCollectives {
 
   std::string name() const override { return "mpi"; }
 
-  // With `control_`, the run can survive a failure, and messages then pass through staging_. MPI cannot cancel a
-  // transfer that has begun, so after a failure it could otherwise access memory that the caller has reused or freed.
   void exchange(std::span<const Outgoing> out, std::span<const Incoming> in) override {
-    requests_.clear();
     // The tag changes with every reconfigure(), so messages from before a failure never match later ones.
     const int tag = reconfigurations() % kTags;
-    if (control_)
+    if (control_)  // The run can survive a failure.
       exchange_staged(out, in, tag);
     else
       exchange_directly(out, in, tag);
@@ -123,124 +129,54 @@ class MpiCommunicator final : public Communicator, public PlainCollectives {
   }
 
  private:
-  static int chunk_bytes(size_t bytes, size_t begin) { return static_cast<int>(std::min(kMaxBytes, bytes - begin)); }
-
-  /// Exchanges the messages between the caller's buffers.
+  /// Exchanges the messages between the caller's buffers. A large one goes in chunks, whose order MPI preserves.
   void exchange_directly(std::span<const Outgoing> out, std::span<const Incoming> in, int tag) {
-    size_t bytes = 0;
-    for (const Incoming& message : in) bytes += message.bytes;
-    for (const Outgoing& message : out) bytes += message.bytes;
-
-    int first_error = MPI_SUCCESS;
-    for (const Incoming& message : in) start_receive(message, static_cast<char*>(message.data), tag, first_error);
-    const size_t receives = requests_.size();
-    for (const Outgoing& message : out) start_send(message, static_cast<const char*>(message.data), tag, first_error);
-    wait(receives, bytes, first_error);
+    std::vector<MPI_Request> requests;
+    size_t total = 0;
+    const auto start = [&](auto call, auto* data, size_t bytes, int rank) {
+      total += bytes;
+      for (size_t begin = 0; begin < bytes; begin += kMaxBytes)
+        check_mpi(call(data + begin, static_cast<int>(std::min(kMaxBytes, bytes - begin)), MPI_BYTE, rank, tag, comm_,
+                       &requests.emplace_back(MPI_REQUEST_NULL)),
+                  "exchange messages");
+    };
+    for (const Incoming& message : in) start(MPI_Irecv, static_cast<char*>(message.data), message.bytes, message.from);
+    for (const Outgoing& message : out)
+      start(MPI_Isend, static_cast<const char*>(message.data), message.bytes, message.to);
+    constexpr size_t kBytesPerPoll = 256;  // Spin for about as long as the copies take.
+    for (size_t polls = 1;; ++polls) {
+      int done = 0;
+      check_mpi(MPI_Testall(static_cast<int>(requests.size()), requests.data(), &done, MPI_STATUSES_IGNORE),
+                "exchange messages");
+      if (done) return;
+      back_off(polls, kSpinPolls + total / kBytesPerPoll);
+    }
   }
 
-  /// Exchanges the messages by way of staging_.
+  /// Exchanges the messages by way of staged_, until they are complete or a rank fails. An MPI error suggests a
+  /// failure, which `control_` then confirms.
   void exchange_staged(std::span<const Outgoing> out, std::span<const Incoming> in, int tag) {
-    // Add up the bytes to stage. A buffer that goes to several receivers is staged only once.
-    std::map<std::pair<const void*, size_t>, const char*> copies;  // from a send buffer to its staged copy
-    size_t bytes = 0;
-    for (const Incoming& message : in) bytes += message.bytes;
-    for (const Outgoing& message : out) {
-      const bool is_new = copies.try_emplace({message.data, message.bytes}).second;
-      if (is_new) bytes += message.bytes;
-    }
-    if (!staging_ || bytes > capacity_) {
-      capacity_ = bytes;
-      staging_ = std::make_unique_for_overwrite<char[]>(capacity_);
-    }
-
-    int first_error = MPI_SUCCESS;
-    char* next = staging_.get();
-    for (const Incoming& message : in) {
-      start_receive(message, next, tag, first_error);
-      next += message.bytes;
-    }
-    const size_t receives = requests_.size();
-    for (const Outgoing& message : out) {
-      const char*& copy = copies[{message.data, message.bytes}];
-      if (!copy) {
-        copy = next;
-        next = std::copy_n(static_cast<const char*>(message.data), message.bytes, next);
-      }
-      start_send(message, copy, tag, first_error);
-    }
-    wait(receives, bytes, first_error);
-
-    // Copy the received messages to the caller's buffers.
-    const char* received = staging_.get();
-    for (const Incoming& message : in) {
-      std::copy_n(received, message.bytes, static_cast<char*>(message.data));
-      received += message.bytes;
-    }
-    if (capacity_ > kMaxKeptBytes) staging_.reset();
-  }
-
-  /// Starts to receive `message` into `target`. A large one comes in chunks, whose order MPI preserves.
-  void start_receive(const Incoming& message, char* target, int tag, int& first_error) {
-    for (size_t begin = 0; begin < message.bytes; begin += kMaxBytes) {
-      const int code = MPI_Irecv(target + begin, chunk_bytes(message.bytes, begin), MPI_BYTE, message.from, tag, comm_,
-                                 &requests_.emplace_back(MPI_REQUEST_NULL));
-      if (first_error == MPI_SUCCESS) first_error = code;
-    }
-  }
-
-  /// Starts to send `message` from `source`, in the chunks that start_receive() expects.
-  void start_send(const Outgoing& message, const char* source, int tag, int& first_error) {
-    for (size_t begin = 0; begin < message.bytes; begin += kMaxBytes) {
-      const int code = MPI_Isend(source + begin, chunk_bytes(message.bytes, begin), MPI_BYTE, message.to, tag, comm_,
-                                 &requests_.emplace_back(MPI_REQUEST_NULL));
-      if (first_error == MPI_SUCCESS) first_error = code;
-    }
-  }
-
-  /// Polls until all requests complete or a rank fails. An MPI error suggests a failure, which `control_` then
-  /// confirms.
-  void wait(size_t receives, size_t bytes, int code) {
-    // Spin for about as long as copying `bytes` takes, then sleep: the peer may be running on the same core.
-    constexpr size_t kSpinPolls = 2'000;
-    constexpr size_t kBytesPerPoll = 256;
-    constexpr size_t kYieldEvery = 64;
+    staged_.begin(out, in, tag, comm_);
     try {
-      for (size_t polls = 1;; ++polls) {
-        int done = 0;
-        if (code == MPI_SUCCESS)
-          code = MPI_Testall(static_cast<int>(requests_.size()), requests_.data(), &done, MPI_STATUSES_IGNORE);
+      for (size_t idle_polls = 0;;) {
+        const size_t before = staged_.progress();
+        const int code = staged_.advance();
         check_failures(/*suspect_failure=*/code != MPI_SUCCESS);
         check_mpi(code, "exchange messages");
-        if (done) return;
-        if (polls > kSpinPolls + bytes / kBytesPerPoll)
-          std::this_thread::sleep_for(std::chrono::microseconds(20));
-        else if (polls % kYieldEvery == 0)
-          std::this_thread::yield();
+        if (staged_.is_done()) return;
+        idle_polls = staged_.progress() == before ? idle_polls + 1 : 0;
+        if (idle_polls > 0) back_off(idle_polls, kSpinPolls);
       }
     } catch (const Error&) {
-      abandon_requests(receives);
+      staged_.abandon();
       throw;
     }
-  }
-
-  /// Gives up the pending requests after a failure: cancels the receives (the first `receives` requests), and frees
-  /// every request. Keeps the staging memory alive, because MPI may still access it.
-  void abandon_requests(size_t receives) {
-    for (size_t i = 0; i < requests_.size(); ++i) {
-      if (requests_[i] == MPI_REQUEST_NULL) continue;
-      if (i < receives) MPI_Cancel(&requests_[i]);
-      MPI_Request_free(&requests_[i]);
-    }
-    abandoned_.push_back(std::move(staging_));
   }
 
   const std::shared_ptr<Communicator> control_;
   MPI_Comm comm_ = MPI_COMM_NULL;
   int rank_ = 0, size_ = 1;
-  std::vector<MPI_Request> requests_;
-  std::unique_ptr<char[]> staging_;  // the messages of the current exchange: first the incoming, then the outgoing
-  size_t capacity_ = 0;
-  std::vector<std::unique_ptr<char[]>> abandoned_;  // one for each failure; MPI may use them at any time
+  StagedTransfers staged_;
 };
 
 std::shared_ptr<Communicator> open(std::shared_ptr<Communicator> control) {

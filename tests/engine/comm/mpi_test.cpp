@@ -50,13 +50,31 @@ class Mpi : public Cli {
       std::ranges::fill(buffer, static_cast<char>('0' + mpi->rank()));  // the caller reuses its memory
     };
 
-    // The receiver has not heard of the failure, and completes the transfer.
+    // Messages of any size arrive whole and in order, also if one buffer is sent twice.
+    const std::vector<size_t> sizes{1, 0, 70'001, 3 << 20, 131'072, 5, (3 << 20) + 1, 3 << 20};
+    std::vector<char> pattern(4 << 20);
+    for (size_t i = 0; i < pattern.size(); ++i) pattern[i] = static_cast<char>(i % 251);
+    std::vector<std::vector<char>> received;
+    std::vector<Communicator::Outgoing> out;
+    std::vector<Communicator::Incoming> in;
+    for (int repeat = 0; repeat < 3; ++repeat)
+      for (const size_t bytes : sizes) {
+        const size_t offset = bytes == 3 << 20 ? 0 : out.size();
+        out.push_back({1 - mpi->rank(), pattern.data() + offset, bytes});
+        in.push_back({1 - mpi->rank(), received.emplace_back(bytes).data(), bytes});
+      }
+    mpi->exchange(out, in);
+    for (size_t i = 0; i < out.size(); ++i)
+      EXPECT_TRUE(std::equal(received[i].begin(), received[i].end(), static_cast<const char*>(out[i].data))) << i;
+
+    // The receiver hears of the failure later, and meanwhile gets what the sender had begun to send.
     if (mpi->rank() == 0) abandon(1, 1);
     make_progress();
     if (mpi->rank() == 1) {
       std::ranges::fill(buffer, '?');
-      transfer(1, 0);
-      EXPECT_EQ(std::ranges::count(buffer, 'a'), std::ssize(buffer)) << "MPI read from reused memory";
+      EXPECT_THROW(transfer(1, 20'000), ProcessFailure);
+      EXPECT_EQ(buffer.front(), 'a');
+      EXPECT_EQ(std::ranges::count(buffer, '0'), 0) << "MPI read from reused memory";
     }
     make_progress();
 
