@@ -15,8 +15,7 @@ namespace agon {
 class Teacher {
  public:
   /// The softmax temperature of the soft labels (Hinton et al. 2015). With 4, a classifier that is trained on samples
-  /// alone is slightly more accurate, but one that also gets real images with hard labels is much less accurate
-  /// (tools/experiments/reports/suite.md).
+  /// alone is slightly more accurate, but one that also gets real images with hard labels is much less accurate.
   static constexpr float kTemperature = 2;
 
   /// Creates a teacher with the `weights` of `network`, by default task.network(). Throws Error(kRun) if a weight is

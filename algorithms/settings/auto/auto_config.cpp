@@ -60,7 +60,7 @@ bool is_large_image(const DataShape& data) {
 
 /// Returns true if the algorithm cyclic should replace md-gan, which is the case for large images or attributes at
 /// sites. There, md-gan sends 24 times as many bytes for images of 64 x 64 pixels
-/// (tools/experiments/reports/ranking.md), and would have to send the attributes to the server. Returns false if the
+/// (docs/results/ranking.md), and would have to send the attributes to the server. Returns false if the
 /// user has set a key that only md-gan has, such as algorithm.aggregation.
 bool prefers_cyclic(const Settings& settings, const DataShape& data) {
   const std::vector<Settings::Option>& cyclic_options = algorithm_kind("cyclic").options;
@@ -87,7 +87,7 @@ int64_t recognizable_iterations(const Settings& settings) {
 }
 
 /// The most epochs that a budget may buy. In runs up to this length on 300 training images, the generator did not copy
-/// them (tools/experiments/reports/budgets.md).
+/// them (docs/results/suite.md).
 constexpr double kMaxEpochs = 2000;
 
 /// Returns the number of iterations that make kMaxEpochs epochs. The limit was measured only for the automatic

@@ -216,7 +216,7 @@ json backbone_with_heads(const Problem& problem, const std::string& model) {
     layers.back().update({{"name", fmt::format("head{}", stage)}, {"output", true}});
   }
   // The classes are left to a linear classifier on normalized features. Projections in the feature discriminators
-  // would get too few images of each class, and drive all classes to one texture (tools/experiments/reports/labels.md).
+  // would get too few images of each class, and drive all classes to one texture (docs/results/labels.md).
   if (problem.needs_classifier()) {
     add({{{"layer", "adaptive_avg_pool2d"}, {"output_size", 1}, {"input", "stage4"}}, "flatten", "pixel_norm"});
     layers.push_back({{"layer", "linear"},

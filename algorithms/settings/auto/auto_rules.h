@@ -58,7 +58,7 @@ FlopEstimate run_flops(Settings settings, const DataShape& data);
 /// Returns the budget of a run that has none, in TFLOP.
 double default_tflop(const DataShape& data);
 /// Returns the smallest budget, in TFLOP, that suits images of this size. With less, shrinking the images gives better
-/// samples (tools/experiments/reports/budgets.md).
+/// samples (docs/reference/auto.md).
 inline double sufficient_tflop(const Shape& image) {
   return 0.8 * static_cast<double>(image.height * image.width) / kMnistPixels;
 }

@@ -1,6 +1,5 @@
 // The recipes of the preset `auto`, and their shared parts. An "accuracy" in the comments is that of a classifier that
-// was trained on generated samples and tested on real images, with 10 IID workers and one seed unless stated otherwise;
-// tools/experiments/reports/auto.md has the whole search.
+// was trained on generated samples and tested on real images, with 10 IID workers and one seed unless stated otherwise.
 #include <atomic>
 #include <chrono>
 #include <cmath>
@@ -71,7 +70,7 @@ struct Scale {
   double batch;     ///< images per step, of all workers together
 };
 
-/// Applies the scaling rule of tools/experiments/reports/budgets.md: the channels grow with the cube root of the budget
+/// Applies the scaling rule of docs/reference/auto.md: the channels grow with the cube root of the budget
 /// per pixel, and so do the images seen. Few images limit the channels, so that the generator cannot store them.
 Scale scale_for_budget(const Problem& problem) {
   // The reference run, whose networks have 64 channels. `budget` and `width` are relative to it.
@@ -286,7 +285,7 @@ void choose_turn_length(Settings& settings, const Problem& problem) {
 
 /// Applies the recipe "small", for small images and for float samples. Its accuracy on MNIST is 93.2%. That drops by
 /// about one percentage point with 50 images per iteration, if either learning rate is halved, or if both are raised
-/// two- to threefold (tools/experiments/reports/auto.md).
+/// two- to threefold.
 void small_recipe(Settings& settings, const Problem& problem) {
   // More iterations help more than wider networks: twice the channels with five times the budget raise the accuracy on
   // MNIST by less than 2 percentage points.
@@ -327,7 +326,7 @@ constexpr Tuning kWithoutClassifier{.embedding = 4, .generator_rate = 2e-3, .dis
 constexpr Tuning kWithClassifier{.embedding = 12, .generator_rate = 2.8e-3, .discriminator_rate = 2e-3};
 
 /// Applies the recipe "images", for larger 8-bit images. It was tuned on the datasets of
-/// tools/experiments/reports/suite.md, where the number of iterations mattered most. It differs from "small" in that:
+/// docs/results/suite.md, where the number of iterations mattered most. It differs from "small" in that:
 ///   - the class embedding is small, because a large one drowns out the latent vector until each class is one image;
 ///   - the generator has no final tanh, because that leaves areas of pure black and white that pass no gradient;
 ///   - augmentation does not translate, because that made the generator collapse on images of blood cells.
