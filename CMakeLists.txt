@@ -239,6 +239,8 @@ target_link_libraries(agon PUBLIC agon_engine)
 set(readers ZLIB::ZLIB JPEG::JPEG PNG::PNG LibArchive::LibArchive ${UTF8PROC_LIBRARY} ${ZIP_LIBRARY})
 agon_component(agon_codecs HOT SOURCES ${AGON_CODEC_SOURCES} LIBRARIES ${readers})
 agon_component(agon_images HOT SOURCES ${AGON_IMAGE_SOURCES} LIBRARIES ${readers})
+set_source_files_properties(datasets/image/pixels.cpp PROPERTIES SKIP_UNITY_BUILD_INCLUSION ON  # -O2 leaves its loops scalar
+                            COMPILE_OPTIONS $<$<CONFIG:Release>:-O3>)
 if(AGON_IMPORT)
   agon_component(agon_import_codecs HOT SOURCES ${AGON_IMPORT_CODEC_SOURCES} LIBRARIES ZLIB::ZLIB)
   agon_component(agon_import SOURCES ${AGON_IMPORT_SOURCES} LIBRARIES ZLIB::ZLIB)

@@ -6,6 +6,7 @@
 #include "datasets/convert/convert.h"
 #include "datasets/float_samples.h"
 #include "datasets/image/image.h"
+#include "datasets/image/pixels.h"
 #include "datasets/partition/shards.h"
 #include "datasets/sites.h"
 #include "engine/distributed/collectives.h"
@@ -247,11 +248,9 @@ void save_image(World& world, const Value& images, const std::string& path, int6
   checked_tape("save_image()", {gathered},
                &world.loop().tape(Place::kServer));  // Throws if the value is not usable here.
   if (!world.is_server() || !world.device().holds_data()) return;
-  std::vector<uint8_t> pixels;
-  for (const float value : to_host(world.device(), tensor_of(gathered))) {
-    if (!std::isfinite(value)) throw Diverged("training diverged: a pixel of {} is NaN or infinite", path);
-    pixels.push_back(to_pixel(value));
-  }
+  const std::vector<float> values = to_host(world.device(), tensor_of(gathered));
+  std::vector<uint8_t> pixels(values.size());
+  if (!to_pixels(values, pixels.data())) throw Diverged("training diverged: a pixel of {} is NaN or infinite", path);
   make_folder(std::filesystem::absolute(path).parent_path());
   write_png(path, make_grid(pixels.data(), gathered.batch(), H, W, C, {.columns = columns}));
 }

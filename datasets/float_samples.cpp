@@ -4,6 +4,8 @@
 #include <cfloat>
 #include <cmath>
 
+#include "datasets/image/pixels.h"
+
 namespace agon {
 namespace {
 
@@ -73,7 +75,7 @@ Dataset quantize(const Dataset& data) {
   if (!data.is_float() || (data.is_points() && data.units().empty())) return data;
   if (data.count() == 0) return Dataset::placeholder(data.name(), data.shape(), false);
   const auto pixels = std::make_shared<SampleBuffer>(data.count() * data.values_per_item());
-  std::transform(data.floats(), data.floats() + pixels->size(), pixels->begin(), to_pixel);
+  to_pixels({data.floats(), pixels->size()}, pixels->data());
   DatasetContents contents = description_of(data);
   contents.images = pixels->data();
   contents.storage = pixels;
@@ -110,7 +112,7 @@ Dataset plot_samples(const Dataset& data, std::span<const int32_t> indices) {
       const int64_t begin = indices[i] * data.values_per_item() + channel * area;
       uint8_t* plot = pixels->data() + i * size + c * size / shown;
       if (data.is_float())
-        std::transform(data.floats() + begin, data.floats() + begin + area, plot, to_pixel);
+        to_pixels({data.floats() + begin, static_cast<size_t>(area)}, plot);
       else
         std::copy_n(data.images() + begin, area, plot);
     }

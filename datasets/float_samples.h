@@ -19,11 +19,6 @@ inline double normalize(double value, const Window& window) {
   return window.high > window.low ? 2 * (value - window.low) / (window.high - window.low) - 1 : 0;
 }
 
-/// Maps a value from [-1, 1] to the nearest 8-bit pixel, and clips one beyond.
-inline uint8_t to_pixel(float value) {
-  return static_cast<uint8_t>(std::lround((std::clamp(value, -1.f, 1.f) + 1) * 127.5f));
-}
-
 /// Returns float samples as they were in the source array: [count, sample_shape...], in its units.
 std::vector<float> denormalize(const Dataset& data);
 

@@ -8,6 +8,7 @@
 #include <nlohmann/json.hpp>
 
 #include "datasets/float_samples.h"
+#include "datasets/io/room.h"
 #include "datasets/warnings.h"
 #include "engine/io/untrusted_json.h"
 #include "engine/text.h"
@@ -136,54 +137,70 @@ void add_conditions(SafetensorsWriter& writer, const RawSplit& conditions) {
                       decoder_of(conditions));
 }
 
-/// Adds the samples [count, channels, height, width] that `produce` writes, and their annotations.
-void add_samples(SafetensorsWriter& writer, bool is_float, const std::vector<int64_t>& shape,
-                 const Annotations& annotations, std::function<void(const SafetensorsWriter::Sink&)> produce) {
-  if (!annotations.groups.empty()) {
-    writer.add("groups", "I32", {shape[0]}, annotations.groups.data());
-    writer.metadata("groups", annotations.groups_are_guessed ? "guessed" : "stated");
-  }
-  if (!annotations.sites.empty()) {
-    writer.add("sites", "I32", {shape[0]}, annotations.sites.data());
-    writer.metadata("site_names", json_text(annotations.site_names));
-  }
-  if (const std::vector<std::string>& names = annotations.attribute_names; !names.empty()) {
-    writer.add("attributes", "F32", {shape[0], std::ssize(names)}, annotations.attributes.data());
-    writer.metadata("attribute_names", json_text(names));
-  }
+/// Returns the tensors for `images` of `shape` [count, channels, height, width], their `labels` and their
+/// `annotations`.
+std::vector<SafeTensor> sample_tensors(const void* images, bool is_float, const std::vector<int64_t>& shape,
+                                       const std::vector<int32_t>& labels, const Annotations& annotations) {
+  const int64_t count = shape[0];
+  std::vector<SafeTensor> tensors;
+  const auto add = [&](const char* name, const char* dtype, const std::vector<int64_t>& sizes, const void* data) {
+    const size_t bytes = std::ranges::fold_left(sizes, dtype_bytes(dtype), std::multiplies<size_t>());
+    tensors.push_back({name, dtype, sizes, static_cast<const std::byte*>(data), bytes});
+  };
+  if (!labels.empty()) add("labels", "I32", {count}, labels.data());
+  if (!annotations.groups.empty()) add("groups", "I32", {count}, annotations.groups.data());
+  if (!annotations.sites.empty()) add("sites", "I32", {count}, annotations.sites.data());
+  if (const std::vector<std::string>& names = annotations.attribute_names; !names.empty())
+    add("attributes", "F32", {count, std::ssize(names)}, annotations.attributes.data());
   if (const std::vector<float>& soft = annotations.soft_labels; !soft.empty())
-    writer.add("soft_labels", "F32", {shape[0], std::ssize(soft) / shape[0]}, soft.data());
-  writer.add_streamed("images", is_float ? "F32" : "U8", shape, std::move(produce));
-  if (!annotations.masks) return;
-  writer.add("masks", "U8", {shape[0], shape[2], shape[3]}, annotations.masks->data());
-  writer.metadata("mask_values", json_text(annotations.mask_values));
+    add("soft_labels", "F32", {count, std::ssize(soft) / count}, soft.data());
+  add("images", is_float ? "F32" : "U8", shape, images);
+  if (annotations.masks) add("masks", "U8", {count, shape[2], shape[3]}, annotations.masks->data());
+  return tensors;
+}
+
+/// Adds the samples [count, channels, height, width] that `produce` writes, their labels and their annotations.
+void add_samples(SafetensorsWriter& writer, bool is_float, const std::vector<int64_t>& shape,
+                 const std::vector<int32_t>& labels, const Annotations& annotations,
+                 const std::function<void(const SafetensorsWriter::Sink&)>& produce) {
+  for (const SafeTensor& tensor : sample_tensors(/*images=*/nullptr, is_float, shape, labels, annotations))
+    if (tensor.name == "images")
+      writer.add_streamed(tensor.name, tensor.dtype, tensor.shape, produce);
+    else
+      writer.add(tensor.name, tensor.dtype, tensor.shape, tensor.data);
 }
 
 /// Throws Error(kRun) if the disk that holds `path` has no room for the samples of `data`.
 void check_room(const std::string& path, const RawSplit& data) {
   const int64_t mask_bytes = data.annotations.masks ? data.height * data.width : 0;
-  const int64_t needed =
-      data.count * (data.image_bytes() + mask_bytes + (data.conditions ? data.conditions->image_bytes() : 0));
-  std::error_code error;
-  const std::filesystem::space_info disk = std::filesystem::space(std::filesystem::absolute(path).parent_path(), error);
-  const bool is_known = !error && disk.capacity > 0;
-  if (is_known && std::cmp_greater(needed, disk.available))
-    fail(ErrorCode::kRun,
-         "cannot write {}: {} images of {} x {} x {} need {:.1f} MB, but its disk has only {:.1f} MB free; lower "
-         "--size, or choose another disk",
-         path, data.count, data.channels, data.height, data.width, needed / 1e6, disk.available / 1e6);
+  const int64_t sample_bytes = data.image_bytes() + mask_bytes + (data.conditions ? data.conditions->image_bytes() : 0);
+  check_disk_room(
+      path, {.contents = fmt::format("{} images of {} x {} x {}", data.count, data.channels, data.height, data.width),
+             .advice = "lower --size",
+             .bytes = static_cast<double>(data.count) * static_cast<double>(sample_bytes)});
 }
 
-/// Adds the labels and the metadata.
-void add_description(SafetensorsWriter& writer, const std::string& source, const std::vector<std::string>& class_names,
-                     const Findings& findings, const PixelInfo& pixels, const std::string& split,
-                     const std::vector<int32_t>& labels) {
-  if (!labels.empty()) writer.add("labels", "I32", {static_cast<int64_t>(labels.size())}, labels.data());
+/// Returns a writer with the metadata that a Dataset and a RawSplit have in common.
+SafetensorsWriter described_writer(const std::string& source, const std::vector<std::string>& class_names,
+                                   const Findings& findings, const PixelInfo& pixels, const SampleUnits& units,
+                                   const Annotations& annotations, const std::string& split) {
+  SafetensorsWriter writer(FileKind::kDataset);
   writer.metadata("source", source);
   writer.metadata("split", split);
   if (!class_names.empty()) writer.metadata("class_names", json_text(class_names));
   if (!findings.empty()) writer.metadata("findings", findings_json(findings));
   writer.metadata("pixels", pixels.to_json());
+  if (!units.empty()) writer.metadata("units", units.to_json());
+  if (!annotations.groups.empty()) writer.metadata("groups", annotations.groups_are_guessed ? "guessed" : "stated");
+  if (!annotations.sites.empty()) writer.metadata("site_names", json_text(annotations.site_names));
+  if (!annotations.attribute_names.empty()) writer.metadata("attribute_names", json_text(annotations.attribute_names));
+  if (annotations.masks) writer.metadata("mask_values", json_text(annotations.mask_values));
+  return writer;
+}
+
+const std::byte* sample_bytes_of(const Dataset& data) {
+  return data.is_float() ? reinterpret_cast<const std::byte*>(data.floats())
+                         : reinterpret_cast<const std::byte*>(data.images());
 }
 
 }  // namespace
@@ -230,29 +247,34 @@ Dataset read_packed(const std::string& path) {
   return read_packed(*file, file);
 }
 
-void write_packed(const std::string& path, const Dataset& data, const std::string& split,
-                  const std::vector<int32_t>* subset, const std::string& provenance) {
-  write_atomically(path, [&](AtomicFile& file) { write_packed(file, data, split, subset, provenance); });
+SafetensorsWriter packed_writer(const Dataset& data, const std::string& split) {
+  return described_writer(data.name(), data.class_names(), data.findings(), data.pixel_info(), data.units(),
+                          data.annotations(), split);
 }
 
-void write_packed(AtomicFile& file, const Dataset& data, const std::string& split, const std::vector<int32_t>* subset,
-                  const std::string& provenance) {
+std::vector<SafeTensor> packed_tensors(const Dataset& data) {
+  return sample_tensors(sample_bytes_of(data), data.is_float(),
+                        {data.count(), data.channels(), data.height(), data.width()}, data.labels(),
+                        data.annotations());
+}
+
+void write_packed(const std::string& path, const Dataset& data, const std::string& split,
+                  const std::vector<int32_t>* subset) {
+  write_atomically(path, [&](AtomicFile& file) { write_packed(file, data, split, subset); });
+}
+
+void write_packed(AtomicFile& file, const Dataset& data, const std::string& split, const std::vector<int32_t>* subset) {
   std::vector<int32_t> labels = data.labels();
   if (subset != nullptr && !labels.empty()) {
     labels.clear();
     for (int32_t index : *subset) labels.push_back(data.labels()[index]);
   }
-  SafetensorsWriter writer(FileKind::kDataset);
-  add_description(writer, data.name(), data.class_names(), data.findings(), data.pixel_info(), split, labels);
-  if (!provenance.empty()) writer.metadata("provenance", provenance);
-
+  SafetensorsWriter writer = packed_writer(data, split);
   const int64_t count = subset != nullptr ? static_cast<int64_t>(subset->size()) : data.count();
-  if (!data.units().empty()) writer.metadata("units", data.units().to_json());
-  const auto* items = data.is_float() ? reinterpret_cast<const std::byte*>(data.floats())
-                                      : reinterpret_cast<const std::byte*>(data.images());
+  const std::byte* items = sample_bytes_of(data);
   const size_t item_bytes = static_cast<size_t>(data.values_per_item()) * (data.is_float() ? sizeof(float) : 1);
   const Annotations annotations = subset ? data.annotations().subset(*subset, data.count()) : data.annotations();
-  add_samples(writer, data.is_float(), {count, data.channels(), data.height(), data.width()}, annotations,
+  add_samples(writer, data.is_float(), {count, data.channels(), data.height(), data.width()}, labels, annotations,
               [&](const SafetensorsWriter::Sink& sink) {
                 if (subset == nullptr) return sink(items, static_cast<size_t>(count) * item_bytes);
                 for (int32_t index : *subset) sink(items + static_cast<size_t>(index) * item_bytes, item_bytes);
@@ -273,11 +295,10 @@ void write_packed(AtomicFile& file, const Dataset& data, const std::string& spli
 
 void write_packed(AtomicFile& file, const RawSplit& data, const std::string& split) {
   check_room(file.path(), data);
-  SafetensorsWriter writer(FileKind::kDataset);
-  add_description(writer, data.name, data.class_names, data.findings, data.pixel_info, split, data.labels);
-  if (data.is_float()) writer.metadata("units", data.units.to_json());
-  add_samples(writer, data.is_float(), {data.count, data.channels, data.height, data.width}, data.annotations,
-              decoder_of(data));
+  SafetensorsWriter writer = described_writer(data.name, data.class_names, data.findings, data.pixel_info, data.units,
+                                              data.annotations, split);
+  add_samples(writer, data.is_float(), {data.count, data.channels, data.height, data.width}, data.labels,
+              data.annotations, decoder_of(data));
   if (data.conditions) add_conditions(writer, *data.conditions);
   writer.write(file);
 }

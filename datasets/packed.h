@@ -18,16 +18,20 @@ Dataset read_packed(const std::string& path);
 Dataset read_packed(const SafetensorsFile& file, std::shared_ptr<const void> storage);
 
 /// Writes a dataset atomically in the packed format; with `subset`, only those samples, in that order. `split` is a
-/// description such as "train", and `provenance` that of the generator of synthetic samples. Throws Error(kRun) on
-/// failure.
+/// description such as "train". Throws Error(kRun) on failure.
 void write_packed(const std::string& path, const Dataset& data, const std::string& split,
-                  const std::vector<int32_t>* subset = nullptr, const std::string& provenance = "");
+                  const std::vector<int32_t>* subset = nullptr);
 /// Writes a dataset into an open file, which the caller commits.
 void write_packed(AtomicFile& file, const Dataset& data, const std::string& split,
-                  const std::vector<int32_t>* subset = nullptr, const std::string& provenance = "");
+                  const std::vector<int32_t>* subset = nullptr);
 /// Decodes and writes a split block by block, so it need not fit into memory. Throws Error(kRun), before it writes,
 /// if it does not fit on the disk.
 void write_packed(AtomicFile& file, const RawSplit& data, const std::string& split);
+
+/// Returns a writer with the metadata of a packed file for samples like `data`, but without tensors.
+SafetensorsWriter packed_writer(const Dataset& data, const std::string& split);
+/// Returns the samples, labels and annotations of `data` as a packed file's tensors, each with one row for each sample.
+std::vector<SafeTensor> packed_tensors(const Dataset& data);
 
 /// Returns the path of a packed file's test split: mnist.safetensors -> mnist-test.safetensors.
 std::string test_sibling(const std::string& path);

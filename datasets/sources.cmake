@@ -17,6 +17,7 @@ set(AGON_DATASET_SOURCES
     datasets/io/encoding.cpp
     datasets/io/named_array.cpp
     datasets/io/npz.cpp
+    datasets/io/room.cpp
     datasets/io/signature.cpp
     datasets/masks.cpp
     datasets/merge_metadata.cpp
@@ -46,6 +47,7 @@ set(AGON_IMAGE_SOURCES
     datasets/convert/split/hash_index.cpp
     datasets/convert/split/near_duplicates.cpp
     datasets/image/image.cpp
+    datasets/image/pixels.cpp
     datasets/image/scatter_plot.cpp
     datasets/synthetic/gaussians.cpp
     datasets/synthetic/strokes.cpp

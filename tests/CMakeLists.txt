@@ -303,6 +303,7 @@ add_unittest(tools/program_tools_test.py LABELS processes build:examples build:a
 add_unittest(tools/protocol_test.py LABELS hostile processes build:slow_sends)
 add_unittest(tools/release_test.py)
 add_unittest(tools/reproduce_test.py LABELS apt:plots apt:torch)
+add_unittest(tools/sampling_test.py LABELS build:file_faults apt:references)
 add_unittest(tools/shards_test.py LABELS hostile pip:datasets pip:pyarrow)
 add_unittest(tools/sharing_test.py LABELS processes pip:onnxruntime pip:markdown-it-py)
 add_unittest(tools/run_end_test.py LABELS processes build:slow_sends)

@@ -65,8 +65,14 @@ set(AGON_APP_SOURCES
     tools/sample/conditions.cpp
     tools/sample/evaluate.cpp
     tools/sample/latents.cpp
+    tools/sample/output/arrays.cpp
+    tools/sample/output/columns.cpp
+    tools/sample/output/folder.cpp
+    tools/sample/output/grid.cpp
+    tools/sample/output/rasters.cpp
     tools/sample/sample.cpp
-    tools/sample/sample_output.cpp)
+    tools/sample/sample_output.cpp
+    tools/sample/sample_stream.cpp)
 
 set(AGON_COMMAND_SOURCES
     tools/cli/check.cpp

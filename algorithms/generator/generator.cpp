@@ -7,9 +7,10 @@
 
 #include "algorithms/generator/teacher.h"
 #include "datasets/dataset.h"
-#include "datasets/float_samples.h"
+#include "datasets/image/pixels.h"
 #include "datasets/masks.h"
 #include "engine/diverged.h"
+#include "engine/host_view.h"
 #include "engine/io/checksum.h"
 #include "engine/nn/graph/model_limits.h"
 
@@ -271,8 +272,12 @@ Tensor Generator::generate(const Draw& draw, std::vector<Record>& records) {
 
 void Generator::ask_teacher(const Tensor& samples, std::vector<Record>& records) {
   std::vector<float> images = to_host(*device_, samples);
-  if (spec_.units.empty())  // Round to 8 bits, so that the teacher sees what images() returns.
-    for (float& value : images) value = static_cast<float>(to_pixel(value)) / 127.5f - 1;
+  if (spec_.units.empty()) {  // Round to 8 bits, so that the teacher sees what images() returns.
+    std::vector<uint8_t> pixels(images.size());
+    to_pixels(images, pixels.data());
+    std::ranges::transform(pixels, images.begin(),
+                           [](uint8_t pixel) { return static_cast<float>(pixel) / 127.5f - 1; });
+  }
   const Teacher::Logits logits = teacher_->logits(images);
   const SupervisedTask& task = teacher_->task();
   const std::vector<uint8_t>& mask_values = spec_.annotations.mask_values;
@@ -300,8 +305,9 @@ void Generator::append_annotations(SampleAnnotations& annotations) const {
   if (!annotations.masks && !info.mask_values.empty()) annotations.masks = std::make_shared<SampleBuffer>();
   for (const Record& record : records_) {
     if (spec_.classes > 0) annotations.labels.push_back(record.label < 0 ? ~record.label : record.label);
-    std::ranges::copy(record.attributes, std::back_inserter(annotations.attributes));
-    std::ranges::copy(record.soft_labels, std::back_inserter(annotations.soft_labels));
+    annotations.latents.append_range(record.latent);
+    annotations.attributes.append_range(record.attributes);
+    annotations.soft_labels.append_range(record.soft_labels);
     if (annotations.masks) annotations.masks->append(record.mask);
   }
 }
@@ -348,19 +354,18 @@ int64_t Generator::chunk_size() const {
 }
 
 std::vector<uint8_t> Generator::images(const std::vector<int32_t>& labels, uint64_t seed, RandomStream stream,
-                                       uint64_t iteration, SampleAnnotations* annotations) {
+                                       uint64_t iteration, SampleAnnotations* annotations, int64_t first) {
   const size_t max_chunk = chunk_size();
-  std::vector<uint8_t> images;
+  const size_t size = spec_.sample.size();
+  std::vector<uint8_t> images(labels.size() * size);
   for (size_t begin = 0; begin < labels.size(); begin += max_chunk) {
     const std::vector<int32_t> chunk(
         labels.begin() + static_cast<std::ptrdiff_t>(begin),
         labels.begin() + static_cast<std::ptrdiff_t>(std::min(labels.size(), begin + max_chunk)));
-    const Tensor x = sample(chunk, seed, stream, iteration, static_cast<int64_t>(begin));
+    const Tensor x = sample(chunk, seed, stream, iteration, first + static_cast<int64_t>(begin));
     if (annotations) append_annotations(*annotations);
-    for (const float v : to_host<float>(*device_, x.data, x.size_per_replica())) {
-      if (!std::isfinite(v)) throw Diverged("the generator outputs NaN or infinite pixels: its training has diverged");
-      images.push_back(to_pixel(v));
-    }
+    if (!to_pixels(HostView(*device_, x.data, x.size_per_replica()).values(), &images[begin * size]))
+      throw Diverged("the generator outputs NaN or infinite pixels: its training has diverged");
   }
   return images;
 }

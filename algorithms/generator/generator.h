@@ -49,10 +49,11 @@ struct Latents {
   std::vector<float> attributes;  ///< [count, number of attributes], not normalized; may be empty
 };
 
-/// Holds the labels, masks and attributes of generated samples.
+/// Holds the labels, masks, attributes and latent vectors of generated samples.
 struct SampleAnnotations : Annotations {
   /// [count]: the teacher's labels or, without a teacher, the requested ones. Empty without classes.
   std::vector<int32_t> labels = {};
+  std::vector<float> latents = {};  ///< [count, GeneratorSpec::latent], the vectors that have given the samples
 };
 
 /// Samples from, saves and exports a trained generator or a mixture of generators. Inference only.
@@ -153,12 +154,12 @@ class Generator {
                 int64_t first = 0);
   /// Returns how many samples images() generates at a time, which bounds the memory for large images.
   int64_t chunk_size() const;
-  /// Appends the labels, masks and attributes of the last sample() to `annotations`.
+  /// Appends the labels, masks, attributes and latent vectors of the last sample() to `annotations`.
   void append_annotations(SampleAnnotations& annotations) const;
   /// Works like sample(), but returns 8-bit images [count, H, W, C] on the host. Appends to `annotations` unless that
   /// is null. Throws Error(kRun) if a pixel is not finite.
   std::vector<uint8_t> images(const std::vector<int32_t>& labels, uint64_t seed, RandomStream stream,
-                              uint64_t iteration, SampleAnnotations* annotations = nullptr);
+                              uint64_t iteration, SampleAnnotations* annotations = nullptr, int64_t first = 0);
 
   /// Returns `weights` with batch norm statistics recomputed from fresh samples ("standing statistics", Brock et al.
   /// 2019) and recomputed spectral norm vectors. Running statistics lag behind training, and after FedAvg or EMA they

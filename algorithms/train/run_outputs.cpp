@@ -5,7 +5,7 @@
 
 #include "algorithms/core/options.h"
 #include "algorithms/train/plan.h"
-#include "datasets/float_samples.h"
+#include "datasets/image/pixels.h"
 #include "datasets/sites.h"
 #include "engine/distributed/replicas.h"
 #include "engine/diverged.h"
@@ -82,8 +82,8 @@ void RunOutputs::write_own_samples(const Program::HostSamples& samples) const {
     for (const auto& observer : observers_) observer->on_sample_points(iteration, first_two(values, shape.channels));
     return;
   }
-  std::vector<uint8_t> pixels;
-  for (const float value : values) pixels.push_back(to_pixel(value));
+  std::vector<uint8_t> pixels(values.size());
+  to_pixels(values, pixels.data());
   // This many columns make the grid about square.
   const double columns = std::ceil(std::sqrt(static_cast<double>(count * shape.height) / shape.width));
   for (const auto& observer : observers_)

@@ -9,9 +9,11 @@
 #include "algorithms/metrics/extractor.h"
 #include "datasets/float_samples.h"
 #include "datasets/image/image.h"
+#include "datasets/image/pixels.h"
 #include "datasets/image/scatter_plot.h"
 #include "datasets/masks.h"
 #include "engine/diverged.h"
+#include "engine/host_view.h"
 #include "engine/nn/graph/model_limits.h"
 
 namespace agon {
@@ -45,26 +47,29 @@ std::vector<uint8_t> keep_leading_channels(const std::vector<uint8_t>& pixels, i
 
 }  // namespace
 
+int64_t float_chunk_size(const Generator& generator) {
+  const SamplingSpec& spec = generator.spec();
+  return spec.sample.flat() ? affordable_batch(*spec.network, 4096) : generator.chunk_size();
+}
+
 Dataset generate_floats(Generator& generator, const std::vector<int32_t>& labels, uint64_t seed,
-                        const std::string& name) {
+                        const std::string& name, int64_t first, std::vector<float>* latents) {
   const SamplingSpec& spec = generator.spec();
   const int64_t count = std::ssize(labels);
   const int64_t size = spec.sample.size();
   const int64_t channels = spec.sample.channels;
-  const int64_t chunk = spec.sample.flat() ? affordable_batch(*spec.network, 4096) : generator.chunk_size();
-  const auto values = std::make_shared<std::vector<float>>();  // [count, C, H, W]
-  values->reserve(count * size);
+  const int64_t chunk = float_chunk_size(generator);
+  const auto values = std::make_shared<std::vector<float>>(count * size);  // [count, C, H, W]
   SampleAnnotations annotations;
-  for (int64_t first = 0; first < count; first += chunk) {
-    const Tensor x = generator.sample({labels.begin() + first, labels.begin() + std::min(count, first + chunk)}, seed,
-                                      RandomStream::kSampling, 0, first);
+  for (int64_t begin = 0; begin < count; begin += chunk) {
+    const Tensor x = generator.sample({labels.begin() + begin, labels.begin() + std::min(count, begin + chunk)}, seed,
+                                      RandomStream::kSampling, 0, first + begin);
     generator.append_annotations(annotations);
-    const std::vector<float> batch = to_host<float>(generator.device(), x.data, x.size_per_replica());  // NHWC
-    // Transpose each sample from HWC to CHW.
-    for (int64_t begin = 0; begin < std::ssize(batch); begin += size)
-      for (int64_t c = 0; c < channels; ++c)
-        for (int64_t i = begin + c; i < begin + size; i += channels) values->push_back(batch[i]);
+    const HostView batch(generator.device(), x.data, x.size_per_replica());  // NHWC
+    for (int64_t i = 0; i < x.batch; ++i)
+      to_planar(&batch.values()[i * size], size / channels, channels, &(*values)[(begin + i) * size]);
   }
+  if (latents) *latents = std::move(annotations.latents);
   if (!std::ranges::all_of(*values, [](float value) { return std::isfinite(value); }))
     throw Diverged("the generator outputs NaN or infinite values: its training has diverged");
   DatasetContents contents{.name = name,

@@ -7,10 +7,14 @@
 
 namespace agon {
 
-/// Generates one float sample per label, with the generator's units and classes. Throws Error(kRun) if a value is not
-/// finite.
+/// Returns how many samples generate_floats() generates at a time.
+int64_t float_chunk_size(const Generator& generator);
+
+/// Generates one float sample per label, from sample number `first` on, with the generator's units and classes. Sets
+/// `latents` [count, latent] unless that is null. Throws Error(kRun) if a value is not finite.
 Dataset generate_floats(Generator& generator, const std::vector<int32_t>& labels, uint64_t seed,
-                        const std::string& name = "the samples");
+                        const std::string& name = "the samples", int64_t first = 0,
+                        std::vector<float>* latents = nullptr);
 
 /// Generates the samples that show a run's progress, always from the same noise, and passes them to the observers.
 class SampleWriter {

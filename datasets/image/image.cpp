@@ -32,26 +32,8 @@ struct ImageLayout {
 /// Implements make_grid() for `count` images, each of which is stored as `from` says.
 Image lay_out(const uint8_t* images, int64_t count, const ImageLayout& from, const GridOptions& options) {
   const auto [height, width, channels, planar] = from;
-  if (count < 1 || height < 1 || width < 1 || !is_drawable(channels))
-    fail(ErrorCode::kUsage, "cannot draw {} images of {} x {} x {}: expected 1, 3 or 4 channels", count, height, width,
-         channels);
-  int64_t columns =
-      std::min(count, options.columns > 0 ? options.columns : static_cast<int64_t>(std::ceil(std::sqrt(count))));
-  int64_t scale = options.scale > 0 ? options.scale : std::max<int64_t>(1, kReadableHeight / height);
-  const int64_t border = std::max<int64_t>(0, options.border);
-  const int64_t usable_width = kMaxGridSide - border;
-  // If a row is too wide, reduce the magnification first and then the number of columns.
-  scale = std::clamp<int64_t>((usable_width / columns - border) / width, 1, scale);
-  columns = std::clamp<int64_t>(usable_width / (width * scale + border), 1, columns);
-  const int64_t rows = (count + columns - 1) / columns;
-  Image grid{.height = rows * (height * scale + border) + border,
-             .width = columns * (width * scale + border) + border,
-             .channels = channels};
-  constexpr int64_t kMaxBytes = 1 << 30;  // libpng's sizes have 32 bits
-  if (grid.height > kMaxGridSide || grid.width > kMaxGridSide || grid.height * (grid.width * channels + 1) > kMaxBytes)
-    fail(ErrorCode::kUsage, "a grid of {} x {} images would be {} x {} pixels: request fewer images", rows, columns,
-         grid.height, grid.width);
-
+  const auto [columns, scale, border, grid_height, grid_width] = grid_layout(count, height, width, channels, options);
+  Image grid{.height = grid_height, .width = grid_width, .channels = channels};
   grid.pixels.assign(grid.height * grid.width * channels, kBackground);
   for (int64_t i = 0; i < count; ++i) {
     const uint8_t* image = images + i * height * width * channels;
@@ -268,6 +250,31 @@ void write_png(const std::string& path, const Image& image) {
   Raster raster{.height = image.height, .width = image.width, .channels = image.channels, .is_plot = true};
   raster.samples.assign(image.pixels.begin(), image.pixels.end());
   write_atomically(path, encode_image("PNG", raster));
+}
+
+GridLayout grid_layout(int64_t count, int64_t height, int64_t width, int64_t channels, const GridOptions& options) {
+  if (count < 1 || height < 1 || width < 1 || !is_drawable(channels))
+    fail(ErrorCode::kUsage, "cannot draw {} images of {} x {} x {}: expected 1, 3 or 4 channels", count, height, width,
+         channels);
+  int64_t columns =
+      std::min(count, options.columns > 0 ? options.columns : static_cast<int64_t>(std::ceil(std::sqrt(count))));
+  int64_t scale = options.scale > 0 ? options.scale : std::max<int64_t>(1, kReadableHeight / height);
+  const int64_t border = std::max<int64_t>(0, options.border);
+  const int64_t usable_width = kMaxGridSide - border;
+  // If a row is too wide, reduce the magnification first and then the number of columns.
+  scale = std::clamp<int64_t>((usable_width / columns - border) / width, 1, scale);
+  columns = std::clamp<int64_t>(usable_width / (width * scale + border), 1, columns);
+  const int64_t rows = (count + columns - 1) / columns;
+  const GridLayout grid{.columns = columns,
+                        .scale = scale,
+                        .border = border,
+                        .height = rows * (height * scale + border) + border,
+                        .width = columns * (width * scale + border) + border};
+  constexpr int64_t kMaxBytes = 1 << 30;  // libpng's sizes have 32 bits
+  if (grid.height > kMaxGridSide || grid.width > kMaxGridSide || grid.height * (grid.width * channels + 1) > kMaxBytes)
+    fail(ErrorCode::kUsage, "a grid of {} x {} images would be {} x {} pixels: request fewer images", rows, columns,
+         grid.height, grid.width);
+  return grid;
 }
 
 Image make_grid(const uint8_t* images, int64_t count, int64_t height, int64_t width, int64_t channels,

@@ -37,6 +37,15 @@ struct GridOptions {
   int64_t scale = 0;    ///< maximum integer magnification; 0: images about 64 pixels high
 };
 
+/// Describes the grid that make_grid() draws, in the units of GridOptions.
+struct GridLayout {
+  int64_t columns, scale, border;
+  int64_t height, width;  ///< of the whole grid
+};
+
+/// Returns the layout of a grid of `count` images [height, width, channels]. Throws like make_grid().
+GridLayout grid_layout(int64_t count, int64_t height, int64_t width, int64_t channels, const GridOptions& options);
+
 /// Arranges `images` [count, height, width, channels] in a grid on white, like torchvision.utils.make_grid. Throws
 /// Error(kUsage) if the grid is too large or `channels` is not 1, 3 or 4.
 Image make_grid(const uint8_t* images, int64_t count, int64_t height, int64_t width, int64_t channels,

@@ -171,23 +171,50 @@ std::string npy_header(const NumpyArray& array) {
          std::string{1, 0, static_cast<char>(text.size()), static_cast<char>(text.size() >> 8)} + text;
 }
 
+/// Returns the size of the elements of `array`, in bytes.
+int64_t element_bytes(const NumpyArray& array) {
+  if (!array.produce) return std::ssize(array.elements);
+  return std::ranges::fold_left(array.shape, ElementType::from_numpy(array.type).bytes, std::multiplies());
+}
+
+/// Passes the bytes of the .npy file of `array` to `sink`. `path` is for messages.
+void produce_npy(const NumpyArray& array, const std::string& path, const ByteSink& sink) {
+  const std::string header = npy_header(array);
+  sink(header.data(), header.size());
+  if (!array.produce) return sink(array.elements.data(), array.elements.size());
+  int64_t produced = 0;
+  array.produce([&](const void* data, size_t bytes) {
+    produced += static_cast<int64_t>(bytes);
+    sink(data, bytes);
+  });
+  if (produced != element_bytes(array))
+    fail(ErrorCode::kRun, "array \"{}\" of {} has the wrong size: expected {} bytes, got {}", array.name, path,
+         element_bytes(array), produced);
+}
+
+}  // namespace
+
 /// Forwards libarchive's output to a file. Exceptions cannot pass through libarchive, so the first one is stored.
-struct ZipOutput {
+struct NpzWriter::Zip {
   AtomicFile file;
   std::exception_ptr error = nullptr;
+  std::unique_ptr<archive, decltype(&archive_write_free)> writer{archive_write_new(), archive_write_free};
 
   static la_ssize_t write(archive*, void* self, const void* data, size_t bytes) {
-    auto& output = *static_cast<ZipOutput*>(self);
+    auto& zip = *static_cast<Zip*>(self);
     try {
-      if (!output.error) output.file.write(data, bytes);
+      if (!zip.error) zip.file.write(data, bytes);
     } catch (...) {
-      output.error = std::current_exception();
+      zip.error = std::current_exception();
     }
     return static_cast<la_ssize_t>(bytes);
   }
-};
 
-}  // namespace
+  void check(la_ssize_t status) const {
+    if (error) std::rethrow_exception(error);
+    if (status < 0) fail(ErrorCode::kRun, "cannot write {}: libarchive failed with status {}", file.path(), status);
+  }
+};
 
 NamedArray parse_npy(const FileBytes& file, const std::string& name, const std::string& path) {
   NpyHeader header = parse_npy_header(file.bytes, name, path);
@@ -220,42 +247,47 @@ std::vector<NamedArray> parse_npz(const FileBytes& file, const std::string& path
   return arrays;
 }
 
+NpzWriter::NpzWriter(const std::string& path) : zip_(new Zip{AtomicFile(path)}) {
+  archive* writer = zip_->writer.get();
+  zip_->check(archive_write_set_format_zip(writer));
+  zip_->check(archive_write_zip_set_compression_store(writer));
+  zip_->check(archive_write_set_bytes_per_block(writer, 0));
+  zip_->check(archive_write_open(writer, zip_.get(), nullptr, Zip::write, nullptr));
+}
+
+NpzWriter::~NpzWriter() = default;
+
+void NpzWriter::add(const NumpyArray& array) {
+  // The entry has no timestamp, so the same samples give the same file.
+  const std::unique_ptr<archive_entry, decltype(&archive_entry_free)> entry(archive_entry_new(), archive_entry_free);
+  archive_entry_set_pathname(entry.get(), (array.name + ".npy").c_str());
+  archive_entry_set_mode(entry.get(), AE_IFREG | 0644);
+  archive_entry_set_size(entry.get(), std::ssize(npy_header(array)) + element_bytes(array));
+  zip_->check(archive_write_header(zip_->writer.get(), entry.get()));
+  produce_npy(array, zip_->file.path(), [&](const void* data, size_t bytes) {
+    for (std::span rest(static_cast<const std::byte*>(data), bytes); !rest.empty();) {  // one call takes at most 2 GiB
+      const la_ssize_t written = archive_write_data(zip_->writer.get(), rest.data(), rest.size());
+      zip_->check(written > 0 ? written : ARCHIVE_FATAL);
+      rest = rest.subspan(written);
+    }
+  });
+}
+
+void NpzWriter::commit() {
+  zip_->check(archive_write_close(zip_->writer.get()));
+  zip_->file.commit();
+}
+
 void write_npy(const std::string& path, const NumpyArray& array) {
   write_atomically(path, [&](AtomicFile& file) {
-    const std::string header = npy_header(array);
-    file.write(header.data(), header.size());
-    file.write(array.elements.data(), array.elements.size());
+    produce_npy(array, path, [&](const void* data, size_t bytes) { file.write(data, bytes); });
   });
 }
 
 void write_npz(const std::string& path, const std::vector<NumpyArray>& arrays) {
-  ZipOutput output{AtomicFile(path)};
-  const std::unique_ptr<archive, decltype(&archive_write_free)> zip(archive_write_new(), archive_write_free);
-  const std::unique_ptr<archive_entry, decltype(&archive_entry_free)> entry(archive_entry_new(), archive_entry_free);
-  const auto check = [&](la_ssize_t status) {
-    if (output.error) std::rethrow_exception(output.error);
-    if (status < 0) fail(ErrorCode::kRun, "cannot write {}: libarchive failed with status {}", path, status);
-  };
-  check(archive_write_set_format_zip(zip.get()));
-  check(archive_write_zip_set_compression_store(zip.get()));
-  check(archive_write_set_bytes_per_block(zip.get(), 0));
-  check(archive_write_open(zip.get(), &output, nullptr, ZipOutput::write, nullptr));
-  for (const NumpyArray& array : arrays) {
-    const std::string header = npy_header(array);
-    // The entry has no timestamp, so the same samples give the same file.
-    archive_entry_set_pathname(entry.get(), (array.name + ".npy").c_str());
-    archive_entry_set_mode(entry.get(), AE_IFREG | 0644);
-    archive_entry_set_size(entry.get(), std::ssize(header) + std::ssize(array.elements));
-    check(archive_write_header(zip.get(), entry.get()));
-    check(archive_write_data(zip.get(), header.data(), header.size()));
-    for (std::span<const std::byte> rest = array.elements; !rest.empty();) {  // one call takes at most 2 GiB
-      const la_ssize_t written = archive_write_data(zip.get(), rest.data(), rest.size());
-      check(written > 0 ? written : ARCHIVE_FATAL);
-      rest = rest.subspan(written);
-    }
-  }
-  check(archive_write_close(zip.get()));
-  output.file.commit();
+  NpzWriter writer(path);
+  for (const NumpyArray& array : arrays) writer.add(array);
+  writer.commit();
 }
 
 std::u32string numpy_strings(const std::vector<std::string>& strings) {

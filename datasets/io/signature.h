@@ -16,6 +16,11 @@ constexpr size_t kSignatureBytes = 4096;
 /// Marks the NumPy arrays that agon writes. The format has no metadata, so the header ends in this unusual spacing.
 constexpr std::string_view kNpySignature = ",),     }";
 
+/// Names the array [count, classes] in a folder of samples that has too many soft labels for its dataset.json.
+constexpr const char* kSoftLabelsFile = "soft_labels.npy";
+/// Lists the files that a folder of samples may have beside its images.
+constexpr const char* kSampleTables[] = {"dataset.json", "attributes.csv", kSoftLabelsFile};
+
 /// Returns true if `signature` is near the start or the end of `file`. Searches the decompressed start of gzip data.
 bool has_signature(std::span<const std::byte> file, std::string_view signature);
 

@@ -6,26 +6,17 @@
 #include <numeric>
 
 #include "engine/distributed/router.h"
+#include "engine/host_view.h"
 
 namespace agon {
 namespace {
 
-/// Makes a row in device memory readable on the host, without a copy where the device allows it.
-class HostRow {
- public:
-  HostRow(Device& device, const float* data, int64_t count) {
-    device.synchronize();
-    if (count > 0 && !device.reads_host_memory()) copy_ = to_host(device, data, count);
-    values_ = {copy_.empty() ? data : copy_.data(), static_cast<size_t>(count)};
-  }
+/// Makes a row in device memory readable on the host.
+struct HostRow : HostView {
+  using HostView::HostView;
   /// Refers to row `row` of `array`, or to nothing if the array is absent.
   HostRow(Device& device, const ModelArrays::Array<float>& array, int64_t row)
-      : HostRow(device, array.count > 0 ? array.rows.at(row) : nullptr, array.count) {}
-  std::span<const float> values() const { return values_; }
-
- private:
-  std::vector<float> copy_;
-  std::span<const float> values_;
+      : HostView(device, array.count > 0 ? array.rows.at(row) : nullptr, array.count) {}
 };
 
 /// Returns whether the singular vectors u and v in `state` are usable for spectral normalization. That divides by

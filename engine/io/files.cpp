@@ -13,8 +13,10 @@
 #include <ctime>
 #include <filesystem>
 #include <fstream>
+#include <mutex>
 #include <sstream>
 #include <system_error>
+#include <thread>
 
 #include "engine/io/folder.h"
 #include "engine/io/output_check.h"
@@ -121,24 +123,89 @@ bool has_complete_group(const std::string& folder) {
   return lstat((folder + kCompleteGroup).c_str(), &about) == 0 && S_ISDIR(about.st_mode) && about.st_uid == geteuid();
 }
 
+/// Names the sub-folder of a group's staging folder in which the callers of AtomicFileGroup::path() write.
+constexpr const char* kCallersFiles = "/.agon-drafts/";
+
+/// Calls `visit` with the path and the relative name of each regular file below `folder`, and returns their number. It
+/// keeps no list, because a group may have millions of files.
+int64_t for_each_file(const std::string& folder,
+                      const std::function<void(const std::string& path, const std::string& name)>& visit) {
+  int64_t count = 0;
+  for (const auto& entry : std::filesystem::recursive_directory_iterator(folder)) {
+    if (entry.is_symlink() || !entry.is_regular_file()) continue;
+    visit(entry.path().native(), entry.path().native().substr(folder.size() + 1));
+    ++count;
+  }
+  return count;
+}
+
 /// Moves the files of a committed AtomicFileGroup, if there is one, into `folder`, which the caller has locked.
 void move_complete_group(const std::string& folder) try {
   if (!has_complete_group(folder)) return;
-  const std::filesystem::path group = folder + kCompleteGroup;
-  std::vector<std::filesystem::path> files;
-  for (const auto& entry : std::filesystem::recursive_directory_iterator(group))
-    if (!entry.is_symlink() && entry.is_regular_file()) files.push_back(entry.path());
+  const std::string group = folder + kCompleteGroup;
   // agon never writes settings this way. In a downloaded folder, they could replace settings that the user has
   // reviewed.
-  for (const std::filesystem::path& file : files)
-    if (file.extension() == ".toml")
-      throw RefusedFile(fmt::format("{} was not written by agon; remove {}", file.string(), group.string()));
-  for (const std::filesystem::path& file : files)
-    std::filesystem::rename(file, Folder(folder) / file.lexically_relative(group));
+  for_each_file(group, [&](const std::string& path, const std::string& name) {
+    if (name.ends_with(".toml")) throw RefusedFile(fmt::format("{} was not written by agon; remove {}", path, group));
+  });
+  const auto move = [&](const std::string& path, const std::string& name) {
+    std::filesystem::rename(path, Folder(folder) / name);
+  };
+  while (for_each_file(group, move) > 0) continue;  // Some file systems skip entries of a folder that changes.
   std::filesystem::remove_all(group);
 } catch (const std::filesystem::filesystem_error& error) {
   fail_to_write(error.code().value(), "cannot move the new files in {}{} into place: {}", folder, kCompleteGroup,
                 error.code().message());
+}
+
+/// Flushes a file or folder to disk. Returns errno, or 0 on success and if the file system cannot sync it.
+int sync_path(const std::string& path) {
+  const int file = open(path.c_str(), O_RDONLY | O_CLOEXEC);
+  if (file < 0) return errno;
+  const int error = fsync(file) == 0 || errno == EINVAL ? 0 : errno;
+  close(file);
+  return error;
+}
+
+/// Flushes `folder` and everything below it to disk. Returns errno, or 0 on success. Unlike syncfs(), it does not wait
+/// for the files of other programs. Many threads wait at once, so that one flush of the disk serves many files.
+int sync_tree(const std::string& folder) {
+  constexpr size_t kMaxThreads = 64;
+  constexpr size_t kFilesPerThread = 16;  // at least
+  std::error_code error;
+  std::filesystem::recursive_directory_iterator entries(folder, error);
+  std::mutex mutex;  // guards `error` and `entries`
+  const auto sync_next = [&] {
+    std::unique_lock lock(mutex);
+    if (error || entries == end(entries)) return false;
+    const std::string path = entries->path().native();
+    entries.increment(error);
+    lock.unlock();
+    const int failure = sync_path(path);
+    lock.lock();
+    if (failure != 0) error.assign(failure, std::generic_category());
+    return true;
+  };
+  const size_t files = for_each_file(folder, [](const std::string&, const std::string&) {});
+  const auto sync_rest = [&] {
+    while (sync_next()) continue;
+  };
+  std::vector<std::jthread> helpers;
+  try {
+    while (helpers.size() < std::min(kMaxThreads, files / kFilesPerThread)) helpers.emplace_back(sync_rest);
+  } catch (const std::system_error&) {  // Continue with the threads that have started.
+  }
+  sync_rest();
+  helpers.clear();  // joins
+  return error ? error.value() : sync_path(folder);
+}
+
+/// Checks that the file `name` of a group may be written into `folder`, and creates its sub-folder there and in
+/// `staging`.
+void prepare_group_file(const std::string& folder, const std::string& staging, const std::string& name) {
+  check_replaceable(Folder(folder) / name);
+  if (const std::string inner = name.substr(0, name.rfind('/') + 1); !inner.empty())
+    for (const std::string& top : {folder, staging}) make_folder(top + "/" + inner);
 }
 
 }  // namespace
@@ -344,34 +411,39 @@ AtomicFileGroup::~AtomicFileGroup() {
 }
 
 std::string AtomicFileGroup::path(const std::string& name) {
-  check_replaceable(Folder(folder_) / name);
-  if (const std::string inner = name.substr(0, name.rfind('/') + 1); !inner.empty())
-    for (const std::string& top : {folder_, hidden_}) make_folder(top + "/" + inner);
+  prepare_group_file(folder_, hidden_, name);
+  const std::string draft = hidden_ + kCallersFiles + name;
+  make_folder(folder_of(draft));
   names_.insert(std::filesystem::path(name).lexically_normal());
-  return hidden_ + "/" + name;
+  return draft;
 }
 
 void AtomicFileGroup::write(const std::string& name, std::string_view contents) {
-  const int file = open(path(name).c_str(), O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0666);
+  prepare_group_file(folder_, hidden_, name);
+  const int file = open((hidden_ + "/" + name).c_str(), O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0666);
   int error = file < 0 ? errno : write_all(file, contents.data(), contents.size());
   if (file >= 0 && close(file) != 0 && error == 0) error = errno;
   if (error != 0) fail_to_write(error, "cannot write {}/{}: {}; nothing was changed", folder_, name, reason(error));
 }
 
 void AtomicFileGroup::commit() {
-  // Remove the staged files that were never added to the group, such as a writer's temporary files.
-  std::vector<std::filesystem::path> temporaries;
-  for (const auto& entry : std::filesystem::recursive_directory_iterator(hidden_))
-    if (!entry.is_directory() && !names_.contains(entry.path().lexically_relative(hidden_)))
-      temporaries.push_back(entry.path());
-  for (const std::filesystem::path& file : temporaries) std::filesystem::remove(file);
-  if (syncfs(lock_) != 0) fail_to_write(errno, "cannot write into {}: {}; nothing was changed", folder_, reason(errno));
+  const auto check = [&](int error) {
+    if (error != 0) fail_to_write(error, "cannot write into {}: {}; nothing was changed", folder_, reason(error));
+  };
+  // Take the files that path() has named, and remove the others beside them, such as a writer's temporary files.
+  for (const std::string& name : names_)
+    check(rename((hidden_ + kCallersFiles + name).c_str(), (hidden_ + "/" + name).c_str()) == 0 ? 0 : errno);
+  std::error_code error;
+  std::filesystem::remove_all(hidden_ + kCallersFiles, error);
+  check(error ? error.value() : sync_tree(hidden_));
   // Programs that take no lock may have written into the folder meanwhile.
   OutputCheck::repeat(folder_);
-  for (const std::string& name : names_) OutputCheck::repeat(folder_ + "/" + name);
+  for_each_file(hidden_, [&](const std::string&, const std::string& name) {
+    const std::string target = folder_ + "/" + name;
+    if (names_.contains(name) || access(target.c_str(), F_OK) == 0) OutputCheck::repeat(target);
+  });
   // This rename is the commit point: if the process is killed after it, finish_replacing() moves the files.
-  if (rename(hidden_.c_str(), (folder_ + kCompleteGroup).c_str()) != 0)
-    fail_to_write(errno, "cannot write into {}: {}; nothing was changed", folder_, reason(errno));
+  check(rename(hidden_.c_str(), (folder_ + kCompleteGroup).c_str()) == 0 ? 0 : errno);
   fsync(lock_);
   move_complete_group(folder_);
   fsync(lock_);

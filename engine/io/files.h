@@ -139,9 +139,9 @@ class AtomicFileGroup {
 
   /// Adds the file `name` to the group and returns the staging path that the caller must write.
   std::string path(const std::string& name);
-  /// Adds the file `name` with the given contents to the group.
+  /// Adds the file `name` with the given contents to the group. Thread-safe, and keeps nothing in memory.
   void write(const std::string& name, std::string_view contents);
-  /// Replaces the old files with those of the group. Other files in the staging folder are removed.
+  /// Replaces the old files with those of the group. Other files beside a staging path() are removed.
   void commit();
 
  private:

@@ -10,6 +10,8 @@
 #include "datasets/convert/list/file_tree.h"
 #include "datasets/float_samples.h"
 #include "datasets/image/image.h"
+#include "datasets/io/npz.h"
+#include "datasets/io/signature.h"
 #include "datasets/pixel_text.h"
 #include "engine/io/files.h"
 #include "engine/io/folder.h"
@@ -122,7 +124,12 @@ std::vector<SkippedFile> unread_sample_files(const std::string& path, const RawS
 /// reader's findings. Throws Error(kData) if the reader had to guess the window of the samples.
 void note_unread_samples(const std::string& path, const RawSource& raw, std::vector<std::string>& doubts) {
   std::vector<SkippedFile> unread = unread_sample_files(path, raw);
-  std::erase_if(unread, [](const SkippedFile& file) { return !may_hold_images(file.name); });
+  std::erase_if(unread, [&](const SkippedFile& file) {
+    std::error_code ignored;
+    const bool is_soft_labels = std::filesystem::equivalent(file.name, path + "/" + kSoftLabelsFile, ignored) &&
+                                !std::filesystem::is_symlink(file.name, ignored);  // see with_stored_soft_labels()
+    return is_soft_labels || !may_hold_images(file.name);
+  });
   if (!unread.empty()) {
     log_warning("{} was not audited ({}){}", unread.front().name, unread.front().reason,
                 unread.size() > 1 ? fmt::format(", nor were {} more files", unread.size() - 1) : "");
@@ -148,28 +155,56 @@ void note_unread_samples(const std::string& path, const RawSource& raw, std::vec
          path);
 }
 
-/// Returns `samples` with the soft labels from the dataset.json in `folder`, if it has any. If they do not match the
-/// samples, adds a sentence to `doubts` instead.
-/// A folder per class reorders the samples, but not within a class. So each sample takes the next unused row whose most
-/// likely class is its label.
-Dataset with_listed_soft_labels(const Dataset& samples, const std::string& folder, std::vector<std::string>& doubts) {
-  const std::string file = Folder(folder) / "dataset.json";
+/// Holds the soft labels [classes] of each sample.
+using SoftLabelRows = std::vector<std::vector<float>>;
+
+/// Returns the rows of the .npy file `path`; none unless it holds a matrix of float32 in C order.
+SoftLabelRows soft_labels_in_array(const std::string& path) {
+  const auto file = std::make_shared<const MappedFile>(path);
+  const NamedArray array = parse_npy({file->bytes(), file}, "soft_labels", path);
+  if (array.type.name() != "float32" || array.shape.size() != 2 || array.size() == 0 || array.fortran_order) return {};
+  const ArrayElements elements(array, path);
+  SoftLabelRows rows(array.shape[0]);
+  for (int64_t i = 0; i < array.size(); ++i) rows[i / array.shape[1]].push_back(static_cast<float>(elements.number(i)));
+  return rows;
+}
+
+/// Returns the rows of `list`; none unless it is a list of lists of numbers.
+SoftLabelRows soft_labels_in_json(const nlohmann::json& list) try {
+  return list.get<SoftLabelRows>();
+} catch (const nlohmann::json::exception&) {
+  return {};
+}
+
+/// Returns `samples` with the soft labels in `folder`, if its dataset.json or its kSoftLabelsFile has any. If they do
+/// not match the samples, adds a sentence to `doubts` instead. A folder per class reorders the samples, but not within
+/// a class. So each sample takes the next unused row whose most likely class is its label.
+Dataset with_stored_soft_labels(const Dataset& samples, const Folder& folder, std::vector<std::string>& doubts) {
+  const auto has_file = [&](const char* name) { return std::filesystem::is_regular_file(folder / name); };
   const nlohmann::json table =
-      std::filesystem::is_regular_file(file) ? try_parse_json(read_text(file)) : nlohmann::json();
-  if (!table.contains("soft_labels")) return samples;
-  try {
-    std::multimap<int64_t, std::vector<float>> rows;  // by their likeliest class
-    for (const auto& row : table["soft_labels"].get<std::vector<std::vector<float>>>())
-      rows.emplace(std::ranges::max_element(row) - row.begin(), row);
-    DatasetContents contents = samples.contents();
-    std::vector<float>& soft = contents.annotations.soft_labels;
-    for (const int32_t label : samples.labels())
-      if (const auto row = rows.lower_bound(label); row != rows.end() && row->first == label)
-        std::ranges::copy(rows.extract(row).mapped(), std::back_inserter(soft));
-    if (rows.empty() && std::ssize(soft) == samples.count() * samples.classes()) return Dataset(std::move(contents));
-  } catch (const nlohmann::json::exception&) {  // reported below
+      has_file("dataset.json") ? try_parse_json(folder.read("dataset.json")) : nlohmann::json();
+  const bool are_listed = table.contains("soft_labels");
+  if (!are_listed && !has_file(kSoftLabelsFile)) return samples;
+  const auto doubt = [&](const char* file) {
+    doubts.push_back(
+        fmt::format("The soft labels in {} do not match the samples, and were not audited. Remove them.", file));
+  };
+  if (are_listed && has_file(kSoftLabelsFile)) doubt(kSoftLabelsFile);
+
+  std::multimap<int64_t, std::vector<float>> rows;  // by their likeliest class
+  for (std::vector<float>& row :
+       are_listed ? soft_labels_in_json(table["soft_labels"]) : soft_labels_in_array(folder / kSoftLabelsFile)) {
+    const int64_t likeliest = std::ranges::max_element(row) - row.begin();
+    rows.emplace(likeliest, std::move(row));
   }
-  doubts.push_back("The soft labels in dataset.json do not match the samples, and were not audited. Remove them.");
+  DatasetContents contents = samples.contents();
+  std::vector<float>& soft = contents.annotations.soft_labels;
+  for (const int32_t label : samples.labels())
+    if (const auto row = rows.lower_bound(label); row != rows.end() && row->first == label)
+      soft.append_range(rows.extract(row).mapped());
+  if (rows.empty() && !soft.empty() && std::ssize(soft) == samples.count() * samples.classes())
+    return Dataset(std::move(contents));
+  doubt(are_listed ? "dataset.json" : kSoftLabelsFile);
   return samples;
 }
 
@@ -225,7 +260,7 @@ std::optional<Dataset> load_samples(const std::string& source, const Dataset& re
   // A source such as "ring" is a file here, and not the built-in dataset.
   const std::string path = is_synthetic(source) ? "./" + source : source;
   const DataSource splits = load_data(path, /*seed=*/1, options);
-  const Dataset samples = doubts ? with_listed_soft_labels(splits.train, source, *doubts) : splits.train;
+  const Dataset samples = doubts ? with_stored_soft_labels(splits.train, Folder(source), *doubts) : splits.train;
   if (!real.is_float()) return with_channels(as_pixels(samples, real.pixel_info().window), real.channels());
   if (samples.is_float()) warn_about_pixels(real.pixel_info(), real.name(), samples.pixel_info(), source);
   return samples.is_float() ? rescale(samples, real.units()) : samples;

@@ -11,12 +11,12 @@
 
 #include "algorithms/train/run_files.h"
 #include "algorithms/train/run_folder.h"
-#include "algorithms/train/sample_writer.h"
 #include "datasets/class_names.h"
 #include "datasets/convert/convert.h"
 #include "datasets/float_samples.h"
 #include "datasets/masks.h"
 #include "datasets/name_list.h"
+#include "datasets/parallel.h"
 #include "engine/autograd/inference.h"
 #include "engine/autograd/tape.h"
 #include "engine/io/files.h"
@@ -37,6 +37,7 @@
 #include "tools/app/sources.h"
 #include "tools/sample/conditions.h"
 #include "tools/sample/latents.h"
+#include "tools/sample/output/rasters.h"
 #include "tools/sample/sample_output.h"
 
 namespace agon::app {
@@ -47,36 +48,70 @@ constexpr int64_t kAttemptsOnRequest = 64;  // see Generator::set_attempts()
 
 bool asks_for_classes(const SampleArguments& arguments) { return arguments.labels != std::vector<std::string>{""}; }
 
-/// Warns if the teacher has assigned `samples` to other classes than the `wanted` ones. If the user chose the classes
-/// with --labels, one such sample suffices; otherwise more than 5% must be affected.
-void warn_of_rejections(const std::vector<int32_t>& wanted, const Dataset& samples, const SamplingSpec& spec,
-                        const SampleArguments& arguments, const Frontend& frontend) {
-  // If classes follow from masks, compare those, because the teacher may draw a mask whose class has no label.
-  const bool by_masks = spec.has_teacher && spec.has_foreground_classes();
-  const Annotations& annotations = samples.annotations();
-  const size_t area = samples.height() * samples.width();
-  const auto is_rejected = [&](size_t i) {
-    if (!by_masks) return samples.labels()[i] != wanted[i];
-    return foreground_class(std::span(*annotations.masks).subspan(i * area, area), annotations.mask_values) !=
-           samples.class_name(wanted[i]);
-  };
-  std::map<int32_t, int64_t> rejected;  // counts by wanted class
-  int64_t total = 0;
-  for (size_t i = 0; i < samples.labels().size(); ++i) {
-    if (!is_rejected(i)) continue;
-    ++rejected[wanted[i]];
-    ++total;
+/// Counts the samples that the teacher has assigned to other classes than the wanted ones.
+class Rejections {
+ public:
+  explicit Rejections(const SamplingSpec& spec)
+      : names_(names_of_classes(spec)), by_masks_(spec.has_teacher && spec.has_foreground_classes()) {}
+
+  /// Counts `samples`, which should have the `wanted` classes.
+  void add(const std::vector<int32_t>& wanted, const Dataset& samples) {
+    const Annotations& annotations = samples.annotations();
+    const size_t area = samples.height() * samples.width();
+    const auto is_rejected = [&](size_t i) {
+      if (!by_masks_) return samples.labels()[i] != wanted[i];
+      return foreground_class(std::span(*annotations.masks).subspan(i * area, area), annotations.mask_values) !=
+             samples.class_name(wanted[i]);
+    };
+    samples_ += samples.count();
+    for (size_t i = 0; i < samples.labels().size(); ++i) {
+      if (!is_rejected(i)) continue;
+      ++by_class_[wanted[i]];
+      ++total_;
+    }
   }
-  const bool shifts_frequencies = total > samples.count() / 20 && !arguments.interpolate;
-  const bool warns = asks_for_classes(arguments) ? total > 0 : shifts_frequencies;
-  if (!warns) return;
-  const auto [worst, count] = *std::ranges::max_element(rejected, {}, [](const auto& entry) { return entry.second; });
-  frontend.print(
-      "agon: warning: the teacher did not accept {} of {} samples as their class, such as {} of \"{}\", so they have "
-      "the {} that it sees; train longer or with more images of that class{}\n",
-      format_count(total), format_count(samples.count()), format_count(count), samples.class_name(worst),
-      by_masks ? "mask" : "class", by_masks ? "" : ", or pass --no-teacher");
-}
+
+  /// Warns of the rejected samples. If the user chose the classes with --labels, one suffices; otherwise more than 5%
+  /// must be affected.
+  void warn(const SampleArguments& arguments, const Frontend& frontend) const {
+    const bool shifts_frequencies = total_ > samples_ / 20 && !arguments.interpolate;
+    const bool warns = asks_for_classes(arguments) ? total_ > 0 : shifts_frequencies;
+    if (!warns) return;
+    const auto [worst, count] =
+        *std::ranges::max_element(by_class_, {}, [](const auto& entry) { return entry.second; });
+    frontend.print(
+        "agon: warning: the teacher did not accept {} of {} samples as their class, such as {} of \"{}\", so they have "
+        "the {} that it sees; train longer or with more images of that class{}\n",
+        format_count(total_), format_count(samples_), format_count(count), names_[worst], by_masks_ ? "mask" : "class",
+        by_masks_ ? "" : ", or pass --no-teacher");
+  }
+
+ private:
+  std::vector<std::string> names_;
+  // If classes follow from masks, compare those, because the teacher may draw a mask whose class has no label.
+  bool by_masks_;
+  std::map<int32_t, int64_t> by_class_;  // by wanted class
+  int64_t total_ = 0;
+  int64_t samples_ = 0;
+};
+
+/// Tells the user every few seconds how many of `count` samples are done.
+class SampleProgress {
+ public:
+  SampleProgress(int64_t count, const Frontend& frontend) : count_(count), frontend_(frontend) {}
+
+  void report(int64_t done) {
+    const auto now = std::chrono::steady_clock::now();
+    if (now - last_ <= std::chrono::seconds(5)) return;
+    frontend_.print("agon: {} of {} samples\n", format_count(done), format_count(count_));
+    last_ = now;
+  }
+
+ private:
+  int64_t count_;
+  const Frontend& frontend_;
+  std::chrono::steady_clock::time_point last_ = std::chrono::steady_clock::now();
+};
 
 /// Returns the index of `name` in `names`. Without an exact match, accepts a unique match of the name_key().
 std::optional<int32_t> index_of_name(const std::string& name, const std::vector<std::string>& names) {
@@ -120,12 +155,11 @@ std::vector<int32_t> labels_like_dataset(const Dataset& data, const std::string&
 /// takes the learned classes in turn, a class name or index repeats that class, and a dataset's name follows its class
 /// distribution. Returns zeros for an unconditional generator. Throws Error(kUsage) for an invalid `choice`.
 std::vector<int32_t> labels_of(const std::string& choice, int64_t count, uint64_t seed, const SamplingSpec& spec) {
-  std::vector<int32_t> labels(count, 0);
   if (spec.classes == 0) {
     if (!choice.empty() && choice != "cycle" && !find_dataset(expand_home(choice)))
       fail(ErrorCode::kUsage, "--labels {} selects a class, but this generator is unconditional; remove --labels",
            choice);
-    return labels;
+    return std::vector<int32_t>(count, 0);
   }
   const std::vector<std::string> names = names_of_classes(spec);
   if (choice.empty()) return spec.typical_labels(count);
@@ -202,21 +236,6 @@ std::map<int64_t, double> parse_attributes(const std::string& text, const Annota
   return values;
 }
 
-/// Converts images [count, H, W, C] to [count, C, H, W], the layout of packed datasets.
-std::vector<uint8_t> channels_first(const std::vector<uint8_t>& images, const Shape& shape) {
-  if (shape.channels == 1) return images;
-  std::vector<uint8_t> planar(images.size());
-  const auto pixels = static_cast<size_t>(shape.height * shape.width);
-  const auto channels = static_cast<size_t>(shape.channels);
-  for (size_t i = 0; i < images.size(); ++i) {
-    const size_t image = i / (pixels * channels);
-    const size_t pixel = i / channels % pixels;
-    const size_t channel = i % channels;
-    planar[(image * channels + channel) * pixels + pixel] = images[i];
-  }
-  return planar;
-}
-
 /// Throws Error(kUsage) if --count is missing, or if it, --interpolate or --truncation is out of range.
 void check_input_ranges(const SampleArguments& arguments) {
   if (!arguments.count && arguments.latents.empty())
@@ -251,7 +270,7 @@ LabeledLatents interpolation_paths(Generator& generator, const LabeledLatents& i
 
 /// Applies --latents, --labels, --interpolate and --truncation to `generator`, and returns the label of each sample.
 /// Plain random latent vectors are normally drawn during generation. With `keeps_latents`, they are drawn here and
-/// stored in the generator, so that the caller can save them.
+/// stored in the generator, for a caller that runs the network itself.
 std::vector<int32_t> prepare_inputs(Generator& generator, const SamplingSpec& spec, const SampleArguments& arguments,
                                     bool keeps_latents, const Frontend& frontend) {
   check_input_ranges(arguments);
@@ -273,7 +292,7 @@ std::vector<int32_t> prepare_inputs(Generator& generator, const SamplingSpec& sp
   const bool scales_given_latents = user_sets_latents && !generator.has_truncation_layer();
   if (!scales_given_latents) generator.set_truncation(static_cast<float>(arguments.truncation));
   const bool stores_latents = user_sets_latents || (keeps_latents && latents_determine_samples);
-  if (!stores_latents) return inputs.labels;
+  if (!stores_latents) return std::move(inputs.labels);
 
   const Latents drawn = generator.draw_latents(inputs.labels, arguments.seed);
   if (!has_latents_file) inputs.latents.vectors = drawn.vectors;
@@ -287,12 +306,6 @@ std::vector<int32_t> prepare_inputs(Generator& generator, const SamplingSpec& sp
     for (float& value : inputs.latents.vectors) value *= static_cast<float>(arguments.truncation);
   generator.set_latents(std::move(inputs.latents));
   return inputs.labels;
-}
-
-/// Returns the latent vectors that prepare_inputs() has stored. Returns none for a mixture of generators, whose samples
-/// do not follow from the latent vectors alone.
-std::span<const float> kept_latents(const Generator& generator) {
-  return generator.members() == 1 ? generator.latents().vectors : std::span<const float>();
 }
 
 /// Returns `spec` adjusted for writing files. With --conditions, files omit the condition's channels, so the recorded
@@ -410,7 +423,7 @@ void write_translations(const std::string& out, const Model& model, SamplingSpec
   std::set<std::string> taken_names;
   for (const ConditionImage& image : images) taken_names.insert(ascii_lower(image.name));
   const auto input_of = [&](int64_t sample) -> const ConditionImage& { return images[sample % std::ssize(images)]; };
-  auto last_progress = std::chrono::steady_clock::now();
+  SampleProgress progress(count, frontend);
   int64_t done = 0;
   int64_t max_batch = 0;
   while (done < count) {
@@ -428,10 +441,7 @@ void write_translations(const std::string& out, const Model& model, SamplingSpec
       draft.write(name + file.suffix, file.bytes);
       ++done;
     }
-    if (const auto now = std::chrono::steady_clock::now(); now - last_progress > std::chrono::seconds(5)) {
-      frontend.print("agon: {} of {} images\n", format_count(done), format_count(count));
-      last_progress = now;
-    }
+    progress.report(done);
   }
   draft.commit();
 }
@@ -533,15 +543,20 @@ void arrange_samples(SampleOutput& output, const SampleArguments& arguments, con
   }
 }
 
+/// Returns how many of `count` samples the writer of `out` needs at a time.
+int64_t min_block_size(const std::string& out, int64_t count) {
+  if (is_grid_path(out)) return count;
+  return out.ends_with('/') ? 2 * ParallelPass::threads() : 1;  // Each thread encodes whole images.
+}
+
 }  // namespace
 
 std::vector<int32_t> choose_labels(const std::vector<std::string>& choices, int64_t count, uint64_t seed,
                                    const SamplingSpec& spec) {
-  if (choices.size() != 1 && std::ssize(choices) != count)
+  if (choices.empty() || (choices.size() != 1 && std::ssize(choices) != count))
     fail(ErrorCode::kUsage, "expected one label, or one for each of the {} samples, got {}", count, choices.size());
-  std::vector<int32_t> labels;
-  for (const std::string& choice : choices)
-    std::ranges::copy(labels_of(choice, count / std::ssize(choices), seed, spec), std::back_inserter(labels));
+  std::vector<int32_t> labels = labels_of(choices.front(), count / std::ssize(choices), seed, spec);
+  for (const std::string& choice : std::span(choices).subspan(1)) labels.append_range(labels_of(choice, 1, seed, spec));
   check_learned(labels, spec);
   return labels;
 }
@@ -561,49 +576,17 @@ Generator open_for_sampling(std::shared_ptr<Device> device, const SampleArgument
   return generator;
 }
 
-Dataset generate_samples(Generator& generator, const std::vector<int32_t>& labels, uint64_t seed, bool eight_bit,
-                         const std::string& name) {
-  const SamplingSpec& spec = generator.spec();
-  const bool as_floats = spec.is_float || (source_window(spec) && !eight_bit);
-  if (const double bytes = static_cast<double>(labels.size() * spec.sample.size()) * (as_floats ? 4 : 1);
-      bytes > static_cast<double>(available_memory()))
-    fail(ErrorCode::kUsage, "{} samples of {} need {:.1f} GB, more than this machine's memory; ask for fewer",
-         format_count(std::ssize(labels)), spec.sample.text(), bytes / 1e9);
-  if (spec.is_float) return generate_floats(generator, labels, seed, name);
-  if (const std::optional<Window> window = source_window(spec); window && !eight_bit) {
-    // The training images had more than 8 bits, so keep floats, which the window maps back to the original units.
-    DatasetContents contents = generate_floats(generator, labels, seed, name).contents();
-    const auto clamped =
-        std::make_shared<std::vector<float>>(contents.floats, contents.floats + labels.size() * spec.sample.size());
-    for (float& value : *clamped) value = std::clamp(value, -1.f, 1.f);
-    contents.floats = clamped->data();
-    contents.storage = clamped;
-    contents.units.windows.assign(contents.channels, *window);
-    return Dataset(std::move(contents));
-  }
-  SampleAnnotations annotations;
-  const auto pixels = std::make_shared<const std::vector<uint8_t>>(
-      channels_first(generator.images(labels, seed, RandomStream::kSampling, 0, &annotations), spec.sample));
-  return Dataset({.name = name,
-                  .count = std::ssize(labels),
-                  .channels = spec.sample.channels,
-                  .height = spec.sample.height,
-                  .width = spec.sample.width,
-                  .images = pixels->data(),
-                  .labels = annotations.labels,
-                  .class_names = spec.class_names,
-                  .storage = pixels,
-                  .annotations = std::move(annotations)});
-}
-
 Samples sample(const SampleArguments& arguments, const Frontend& frontend) {
   Generator generator = open_for_sampling(open_device(arguments.device), arguments, frontend);
   const SamplingSpec& spec = generator.spec();
   Samples result{.shape = {spec.sample.channels, spec.sample.height, spec.sample.width},
-                 .labels = prepare_inputs(generator, spec, arguments, /*keeps_latents=*/true, frontend),
+                 .labels = prepare_inputs(generator, spec, arguments, /*keeps_latents=*/false, frontend),
                  .class_names = names_of_classes(spec)};
-  Dataset samples = generate_samples(generator, result.labels, arguments.seed, arguments.eight_bit);
-  warn_of_rejections(result.labels, samples, spec, arguments, frontend);
+  SampleBlock block = generate_block(generator, result.labels, {arguments.seed, arguments.eight_bit});
+  Dataset& samples = block.samples;
+  Rejections rejections(spec);
+  rejections.add(result.labels, samples);
+  rejections.warn(arguments, frontend);
   if (spec.classes > 0 && samples.labels() != result.labels)
     result.latent_labels = std::exchange(result.labels, samples.labels());
   if (arguments.eight_bit && samples.height() > 1) samples = quantize(samples);
@@ -620,7 +603,7 @@ Samples sample(const SampleArguments& arguments, const Frontend& frontend) {
   }
   result.shape.insert(result.shape.begin(), samples.count());
   result.annotations = samples.annotations();
-  std::ranges::copy(kept_latents(generator), std::back_inserter(result.latents));
+  result.latents = std::move(block.latents);
   return result;
 }
 
@@ -664,24 +647,30 @@ void sample_into(const std::string& out, const SampleArguments& arguments, const
 
   Generator generator = open_for_sampling(open_device(arguments.device), arguments, frontend);
   SamplingSpec spec = as_written(generator.spec(), arguments);
-  const bool is_grid = out.ends_with(".png") || out.ends_with(".webp");
-  if (is_grid && !spec.has_foreground_classes())  // A grid shows every learned class.
+  if (is_grid_path(out) && !spec.has_foreground_classes())  // A grid shows every learned class.
     for (double& frequency : spec.class_frequencies) frequency = frequency > 0 ? 1 : 0;
-  const std::vector<int32_t> labels =
-      prepare_inputs(generator, spec, arguments, /*keeps_latents=*/out.ends_with(".npz"), frontend);
+  const std::vector<int32_t> labels = prepare_inputs(generator, spec, arguments, /*keeps_latents=*/false, frontend);
   const int64_t count = std::ssize(labels);
   explain_class_index(arguments.labels.front(), labels.front(), spec, frontend);
 
   SampleOutput output{out, arguments.layout};
-  output.latents = kept_latents(generator);
   arrange_samples(output, arguments, spec, count);
   check_output(output, spec, count, frontend);
-  const Dataset samples = generate_samples(generator, labels, arguments.seed, /*eight_bit=*/!keeps_source_values(out),
-                                           "samples of " + arguments.source);
-  warn_of_rejections(labels, samples, spec, arguments, frontend);
-  const bool teacher_has_relabeled = spec.classes > 0 && samples.labels() != labels;
-  if (teacher_has_relabeled) output.latent_labels = labels;
-  write_samples(output, samples, spec, frontend);
+
+  const SampleRequest request{arguments.seed, /*eight_bit=*/!keeps_source_values(out),
+                              "samples of " + arguments.source};
+  const int64_t size = block_size(generator, request, min_block_size(out, count));
+  Rejections rejections(spec);
+  SampleProgress progress(count, frontend);
+  const auto next = [&](int64_t first) {
+    progress.report(first);
+    const std::vector wanted(labels.begin() + first, labels.begin() + std::min(count, first + size));
+    SampleBlock block = generate_block(generator, wanted, request, first);
+    rejections.add(wanted, block.samples);
+    return block;
+  };
+  write_samples(output, {count, next(0), next, labels, /*keeps_labels=*/!generator.teacher()}, spec, frontend);
+  rejections.warn(arguments, frontend);
 }
 
 std::vector<std::string> names_of_classes(const SamplingSpec& spec) {

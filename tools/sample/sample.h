@@ -60,12 +60,6 @@ Samples sample(const SampleArguments& arguments, const Frontend& frontend);
 /// image-to-image network.
 void sample_into(const std::string& out, const SampleArguments& arguments, const Frontend& frontend);
 
-/// Generates one sample for each of `labels`. Samples are 8-bit images, with two exceptions that give floats: the
-/// generator was trained on float data, or it was trained on images of more than 8 bits and `eight_bit` is false.
-/// Throws Error(kRun) if a value is not finite.
-Dataset generate_samples(Generator& generator, const std::vector<int32_t>& labels, uint64_t seed, bool eight_bit,
-                         const std::string& name = "the samples");
-
 /// Opens the generator of `arguments` on `device`, and gives it its attributes and conditions.
 Generator open_for_sampling(std::shared_ptr<Device> device, const SampleArguments& arguments, const Frontend& frontend);
 

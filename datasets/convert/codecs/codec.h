@@ -64,6 +64,8 @@ struct ImageCodec {
   std::string (*library)();
   /// Implements encode_image(); null if the format is only read.
   std::string (*encode)(const Raster& raster) = nullptr;
+  /// Implements write_stack(); null if the format has no stacks.
+  void (*write_stack)(const Raster& layout, const RasterParts& parts, AtomicFile& file) = nullptr;
 };
 
 /// Names the PluginEntry that returns a plugin's ImageCodec.

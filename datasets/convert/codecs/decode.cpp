@@ -110,6 +110,18 @@ const ImageCodec* open_codec(const ImageFormat& format, const std::string& task,
   return format.codec ? format.codec : require_import(task).open_imported_codec(format.name, reason);
 }
 
+/// Returns the `function` with which the codec of `format` writes. Throws Error(kUsage) if this build has none.
+template <class Function>
+Function codec_function(const std::string& format, Function ImageCodec::*function) {
+  const ImageFormat* found = std::ranges::find(kImageFormats, format, &ImageFormat::name);
+  std::string reason;
+  const bool is_known = found != std::end(kImageFormats) && (found->codec || found->is_imported);
+  const ImageCodec* codec = is_known ? open_codec(*found, "writing " + format + " files", reason) : nullptr;
+  if (!codec || !(codec->*function))
+    fail(ErrorCode::kUsage, "cannot write {} files: {}", format, reason.empty() ? "choose another format" : reason);
+  return codec->*function;
+}
+
 /// Detects the format of `file`, runs its codec, and returns the header. Passes the frames to `take`, or reads only the
 /// header if `take` is null. Throws Error(kData) if the format is unknown or cannot be read.
 ImageHeader run_codec(std::span<const std::byte> file, const std::string& path, const FrameOptions& options,
@@ -145,13 +157,11 @@ void decode_frames(std::span<const std::byte> file, const std::string& path, con
 }
 
 std::string encode_image(const std::string& format, const Raster& raster) {
-  const ImageFormat* found = std::ranges::find(kImageFormats, format, &ImageFormat::name);
-  std::string reason;
-  const bool is_known = found != std::end(kImageFormats) && (found->codec || found->is_imported);
-  const ImageCodec* codec = is_known ? open_codec(*found, "writing " + format + " files", reason) : nullptr;
-  if (!codec || !codec->encode)
-    fail(ErrorCode::kUsage, "cannot write {} files: {}", format, reason.empty() ? "choose another format" : reason);
-  return codec->encode(raster);
+  return codec_function(format, &ImageCodec::encode)(raster);
+}
+
+void write_stack(const std::string& format, const Raster& layout, const RasterParts& parts, AtomicFile& file) {
+  codec_function(format, &ImageCodec::write_stack)(layout, parts, file);
 }
 
 std::vector<std::pair<std::string, std::string>> image_codecs() {

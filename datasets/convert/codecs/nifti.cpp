@@ -6,6 +6,8 @@
 
 #include "datasets/convert/codecs/codec.h"
 #include "datasets/image/samples.h"
+#include "datasets/io/room.h"
+#include "engine/io/files.h"
 #include "kernels/error.h"
 
 namespace agon {
@@ -198,26 +200,34 @@ void decode(DecodeJob& job) {
   file.finish();
 }
 
-/// Compresses `bytes` into a gzip file. Throws Error(kRun) if zlib fails.
-std::string gzip(const std::string& bytes) {
+/// Receives the next bytes of a file.
+using Output = std::function<void(std::string_view bytes)>;
+
+/// Compresses the bytes that `produce` writes into a gzip file. Throws Error(kRun) if zlib fails.
+void write_gzip(const std::function<void(const Output&)>& produce, const Output& output) {
   constexpr int kGzip = 16 + MAX_WBITS, kMemoryLevel = 8;
   z_stream stream{};
   deflateInit2(&stream, Z_DEFAULT_COMPRESSION, Z_DEFLATED, kGzip, kMemoryLevel, Z_DEFAULT_STRATEGY);
-  std::string result(deflateBound(&stream, bytes.size()), '\0');
-  stream.next_in = reinterpret_cast<Bytef*>(const_cast<char*>(bytes.data()));
-  stream.avail_in = static_cast<uInt>(bytes.size());
-  stream.next_out = reinterpret_cast<Bytef*>(result.data());
-  stream.avail_out = static_cast<uInt>(result.size());
-  const int status = deflate(&stream, Z_FINISH);
-  result.resize(stream.total_out);
-  deflateEnd(&stream);
-  if (status != Z_STREAM_END) fail(ErrorCode::kRun, "cannot compress a NIfTI file: zlib's error {}", status);
-  return result;
+  const std::unique_ptr<z_stream, decltype(&deflateEnd)> owner(&stream, deflateEnd);
+  std::string buffer(1 << 16, '\0');
+  const auto compress = [&](std::string_view bytes, int flush) {
+    stream.next_in = reinterpret_cast<Bytef*>(const_cast<char*>(bytes.data()));
+    stream.avail_in = static_cast<uInt>(bytes.size());
+    do {
+      stream.next_out = reinterpret_cast<Bytef*>(buffer.data());
+      stream.avail_out = static_cast<uInt>(buffer.size());
+      if (deflate(&stream, flush) == Z_STREAM_ERROR) fail(ErrorCode::kRun, "cannot compress a NIfTI file with zlib");
+      output({buffer.data(), buffer.size() - stream.avail_out});
+    } while (stream.avail_out == 0);
+  };
+  produce([&](std::string_view bytes) { compress(bytes, Z_NO_FLUSH); });
+  compress({}, Z_FINISH);
 }
 
-/// Returns the bytes of a NIfTI-1 file for `raster`, with voxels of unit size and no orientation. Channels become the
-/// fourth axis, unless they are 8-bit RGB. Throws Error(kUsage) if the raster is too large for the format.
-std::string encode(const Raster& raster) {
+/// Writes an uncompressed NIfTI-1 file for `raster`, whose samples are in `parts`, with voxels of unit size and no
+/// orientation. Channels become the fourth axis, unless they are 8-bit RGB. Throws Error(kUsage) if the raster is too
+/// large for the format.
+void write_plain(const Raster& raster, const RasterParts& parts, const Output& output) {
   const auto [row_axis, column_axis] = plane_axes(raster.slice_axis);
   const bool is_rgb = raster.is_color && raster.channels == 3 && raster.type == SampleType{};
   const int64_t channels = is_rgb ? 1 : raster.channels, slices = raster.frames / raster.volumes;
@@ -226,7 +236,7 @@ std::string encode(const Raster& raster) {
   shape[row_axis] = raster.height;
   shape[column_axis] = raster.width;
   shape[raster.slice_axis] = slices;
-  if (std::ranges::max(shape) > INT16_MAX || raster.samples.size() > INT32_MAX)
+  if (std::ranges::max(shape) > INT16_MAX || raster.bytes() > INT32_MAX)
     fail(ErrorCode::kUsage, "expected at most {} slices and 2 GiB for a NIfTI file; write a folder instead", INT16_MAX);
 
   nifti_1_header header{.sizeof_hdr = sizeof header, .vox_offset = sizeof header + 4, .scl_slope = 1};
@@ -246,20 +256,48 @@ std::string encode(const Raster& raster) {
   std::strcpy(header.descrip, kGeneratedSignature);
   std::strcpy(header.magic, "n+1");
 
-  const auto start = static_cast<size_t>(header.vox_offset);
-  std::string file(start + raster.samples.size(), '\0');
-  std::memcpy(&file[0], &header, sizeof header);
+  std::string start(static_cast<size_t>(header.vox_offset), '\0');
+  std::memcpy(start.data(), &header, sizeof header);
+  output(start);
+
+  // A part can be written at once if the file's last axis counts the parts' frames or volumes.
+  const bool streams = channels == 1 && (raster.volumes > 1 || raster.slice_axis == 2);
+  if (!streams)
+    check_memory_room(static_cast<double>(raster.bytes()), "the slices of a NIfTI file", "write a folder instead");
   const std::array<int64_t, 4> stride{1, shape[0], shape[0] * shape[1], shape[0] * shape[1] * shape[2]};
-  const char* from = raster.samples.data();
-  for (int64_t frame = 0; frame < raster.frames; ++frame)
-    for (int64_t y = 0; y < raster.height; ++y)
-      for (int64_t x = 0; x < raster.width; ++x)
-        for (int64_t c = 0; c < channels; ++c, from += voxel_bytes) {
-          const int64_t voxel = frame % slices * stride[raster.slice_axis] + y * stride[row_axis] +
-                                x * stride[column_axis] + (frame / slices * channels + c) * stride[3];
-          std::memcpy(&file[start + voxel * voxel_bytes], from, voxel_bytes);
-        }
-  return raster.compressed ? gzip(file) : file;
+  std::string voxels;
+  int64_t written = 0;  // bytes of voxels before `voxels`
+  int64_t frame = 0;
+  parts([&](std::string_view samples) {
+    voxels.resize(streams ? samples.size() : raster.bytes());
+    for (const char* from = samples.data(); from != samples.data() + samples.size(); ++frame)
+      for (int64_t y = 0; y < raster.height; ++y)
+        for (int64_t x = 0; x < raster.width; ++x)
+          for (int64_t c = 0; c < channels; ++c, from += voxel_bytes) {
+            const int64_t voxel = frame % slices * stride[raster.slice_axis] + y * stride[row_axis] +
+                                  x * stride[column_axis] + (frame / slices * channels + c) * stride[3];
+            std::memcpy(&voxels[voxel * voxel_bytes - written], from, voxel_bytes);
+          }
+    if (!streams && frame < raster.frames) return;
+    output(voxels);
+    written += std::ssize(voxels);
+  });
+}
+
+void write_nifti(const Raster& raster, const RasterParts& parts, const Output& output) {
+  if (!raster.compressed) return write_plain(raster, parts, output);
+  write_gzip([&](const Output& plain) { write_plain(raster, parts, plain); }, output);
+}
+
+std::string encode(const Raster& raster) {
+  std::string file;
+  write_nifti(
+      raster, [&](const auto& take) { take(raster.samples); }, [&](std::string_view bytes) { file += bytes; });
+  return file;
+}
+
+void write_slices(const Raster& layout, const RasterParts& parts, AtomicFile& file) {
+  write_nifti(layout, parts, [&](std::string_view bytes) { file.write(bytes.data(), bytes.size()); });
 }
 
 }  // namespace
@@ -267,6 +305,6 @@ std::string encode(const Raster& raster) {
 
 extern "C" const void* agon_image_codec() {
   static const agon::ImageCodec codec{AGON_PLUGIN_ABI, agon::decode, [] { return std::string("nifti_clib"); },
-                                      agon::encode};
+                                      agon::encode, agon::write_slices};
   return &codec;
 }

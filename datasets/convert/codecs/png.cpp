@@ -168,6 +168,11 @@ bool append_png(const Raster& raster, std::string* file) {
                         const_cast<char*>(raster.is_plot ? kPlotSignature : kGeneratedSignature)};
     png_set_text(png, info, &text, 1);
   }
+  // Generated images have too much noise for long matches, so run-length encoding gives about the same size.
+  if (raster.is_generated) {
+    png_set_filter(png, PNG_FILTER_TYPE_BASE, PNG_FILTER_PAETH);
+    png_set_compression_strategy(png, Z_RLE);
+  }
   png_write_info(png, info);
   png_set_swap(png);
   for (int64_t y = 0; y < raster.height; ++y)

@@ -1,13 +1,16 @@
 // Reads and writes TIFF and BigTIFF with libtiff.
 #include <tiffio.h>
 
+#include <cerrno>
 #include <charconv>
 #include <cstdarg>
 #include <cstdio>
 #include <memory>
+#include <system_error>
 
 #include "datasets/convert/codecs/codec.h"
 #include "datasets/image/samples.h"
+#include "engine/io/files.h"
 #include "kernels/error.h"
 
 namespace agon {
@@ -482,16 +485,17 @@ struct TiffOutput {
   }
 };
 
-/// Returns the bytes of a TIFF file with one uncompressed page for each frame. Uses BigTIFF from 2 GiB on.
-std::string encode(const Raster& raster) {
-  TiffOutput output;
-  const std::unique_ptr<TIFF, decltype(&TIFFClose)> file(
-      TIFFClientOpen(
-          "TIFF", raster.samples.size() > INT32_MAX ? "w8" : "w", &output, TiffOutput::read, TiffOutput::write,
-          TiffOutput::seek, [](thandle_t) { return 0; },
-          [](thandle_t handle) -> toff_t { return TiffOutput::of(handle).bytes.size(); }, nullptr, nullptr),
-      TIFFClose);
-  const auto set = [&](uint32_t tag, auto... values) { return TIFFSetField(file.get(), tag, values...) != 0; };
+using TiffFile = std::unique_ptr<TIFF, decltype(&TIFFClose)>;
+
+/// Returns the mode for opening a file for `raster`, which selects BigTIFF from 2 GiB on.
+const char* write_mode(const Raster& raster) {
+  constexpr int64_t kDirectoryBytes = 256;  // about, for each page
+  return raster.bytes() + raster.frames * kDirectoryBytes > INT32_MAX ? "w8" : "w";
+}
+
+/// Appends one uncompressed page for each frame in `samples`, which are some of those of `raster`. Returns success.
+bool append_pages(TIFF* file, const Raster& raster, std::string_view samples) {
+  const auto set = [&](uint32_t tag, auto... values) { return TIFFSetField(file, tag, values...) != 0; };
   const std::vector<uint16_t> extra(raster.channels - (raster.is_color ? 3 : 1),
                                     raster.is_color ? EXTRASAMPLE_UNASSALPHA : EXTRASAMPLE_UNSPECIFIED);
   const int64_t page_bytes = raster.height * raster.row_bytes();
@@ -499,8 +503,8 @@ std::string encode(const Raster& raster) {
   if (raster.type.kind == SampleType::kFloat) sample_format = SAMPLEFORMAT_IEEEFP;
   if (raster.type.kind == SampleType::kSigned) sample_format = SAMPLEFORMAT_INT;
   bool success = file != nullptr;
-  for (int64_t frame = 0; success && frame < raster.frames; ++frame) {
-    std::string page = raster.samples.substr(frame * page_bytes, page_bytes);
+  for (size_t begin = 0; success && begin < samples.size(); begin += page_bytes) {
+    std::string page(samples.substr(begin, page_bytes));
     success = set(TIFFTAG_IMAGELENGTH, static_cast<uint32_t>(raster.height)) &&
               set(TIFFTAG_IMAGEWIDTH, static_cast<uint32_t>(raster.width)) &&
               set(TIFFTAG_ROWSPERSTRIP, static_cast<uint32_t>(raster.height)) &&
@@ -509,12 +513,36 @@ std::string encode(const Raster& raster) {
               set(TIFFTAG_PHOTOMETRIC, raster.is_color ? PHOTOMETRIC_RGB : PHOTOMETRIC_MINISBLACK) &&
               set(TIFFTAG_PLANARCONFIG, PLANARCONFIG_CONTIG) && set(TIFFTAG_SOFTWARE, kGeneratedSignature) &&
               (extra.empty() || set(TIFFTAG_EXTRASAMPLES, static_cast<int>(extra.size()), extra.data())) &&
-              TIFFWriteEncodedStrip(file.get(), 0, page.data(), page_bytes) == page_bytes &&
-              TIFFWriteDirectory(file.get());
+              TIFFWriteEncodedStrip(file, 0, page.data(), page_bytes) == page_bytes && TIFFWriteDirectory(file);
   }
-  if (!success)
+  return success;
+}
+
+std::string encode(const Raster& raster) {
+  TiffOutput output;
+  const TiffFile file(
+      TIFFClientOpen(
+          "TIFF", write_mode(raster), &output, TiffOutput::read, TiffOutput::write, TiffOutput::seek,
+          [](thandle_t) { return 0; }, [](thandle_t handle) -> toff_t { return TiffOutput::of(handle).bytes.size(); },
+          nullptr, nullptr),
+      TIFFClose);
+  if (!append_pages(file.get(), raster, raster.samples))
     fail(ErrorCode::kRun, "cannot encode a TIFF file of {} x {} x {}", raster.height, raster.width, raster.channels);
   return output.bytes;
+}
+
+void write_pages(const Raster& layout, const RasterParts& parts, AtomicFile& draft) {
+  const auto check = [&](bool success) {
+    if (!success)
+      fail(ErrorCode::kRun, "cannot write {}: {}; nothing was changed", draft.path(),
+           errno == 0 ? "libtiff has failed" : std::generic_category().message(errno));
+  };
+  const TiffFile file(TIFFOpen(draft.draft_path().c_str(), write_mode(layout)), TIFFClose);
+  check(file != nullptr);
+  parts([&](std::string_view samples) {
+    errno = 0;
+    check(append_pages(file.get(), layout, samples));
+  });
 }
 
 std::string library() {
@@ -526,7 +554,7 @@ std::string library() {
 }  // namespace agon
 
 extern "C" const void* agon_image_codec() {
-  static const agon::ImageCodec codec{AGON_PLUGIN_ABI, agon::decode, agon::library, agon::encode};
+  static const agon::ImageCodec codec{AGON_PLUGIN_ABI, agon::decode, agon::library, agon::encode, agon::write_pages};
   TIFFSetErrorHandler(nullptr);  // a few messages bypass the handlers of their file
   TIFFSetWarningHandler(nullptr);
   return &codec;

@@ -58,7 +58,7 @@ bool is_named_like_sample_output(const std::string& path, const Paths& sample_fo
   constexpr size_t kDigitsOfSample = 7;
   const std::string_view name = without_image_suffix(std::string_view(path).substr(path.rfind('/') + 1));
   const bool has_such_name =
-      name == "dataset.json" || name == "attributes.csv" || (name.size() == kDigitsOfSample && is_digits(name));
+      std::ranges::contains(kSampleTables, name) || (name.size() == kDigitsOfSample && is_digits(name));
   return has_such_name &&
          std::ranges::any_of(sample_folders, [&](const std::string& folder) { return path.starts_with(folder); });
 }

@@ -84,7 +84,7 @@ Dataset generate_release_samples(Generator& generator, const Dataset& train, con
   check_auditable(train, spec.sample, is_2d_points);
   const std::vector<int32_t> labels =
       audit_labels(spec, train, arguments.samples.value_or(kDefaultCount), arguments.seed);
-  return generate_samples(generator, labels, arguments.seed, /*eight_bit=*/false);
+  return generate_block(generator, labels, {.seed = arguments.seed}).samples;
 }
 
 /// Adds a reason to the verdict for each kind of warning about the real images: the warnings about `train`, and those

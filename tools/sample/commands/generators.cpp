@@ -125,6 +125,7 @@ void add_sample(CLI::App& program) {
       "If its images had more than 8 bits and one window, arrays, stacks and folders hold values in their units.\n"
       "Masks, attributes and soft labels are arrays beside `images`, or masks/, attributes.csv and dataset.json in a "
       "folder; a grid outlines masks.\n"
+      "In a folder, the soft labels of more than 32 classes are in soft_labels.npy.\n"
       "With a teacher, a sample is drawn again until the teacher accepts it as its class.\n"
       "Images of --conditions that are translated into a folder keep their names.\n"
       "Examples:\n"

@@ -1,0 +1,256 @@
+#!/usr/bin/env python3
+"""Exceeds the limits of docs/reference/limits.md, and expects a refusal within a cap on memory and processor time.
+
+    limits_test.py BUILD [TEST...]     a folder with bin/agon; exit code 77: no Python with Pillow, NumPy and h5py here
+"""
+import io
+import json
+import os
+import resource
+import runpy
+import struct
+import subprocess
+import sys
+import tarfile
+import tempfile
+import unittest
+import zipfile
+import zlib
+from collections.abc import Callable, Iterable
+from pathlib import Path
+from typing import NamedTuple
+
+ROOT = Path(__file__).resolve().parents[2]
+sys.dont_write_bytecode = True
+sys.path.insert(0, str(ROOT / "tools/dev/lib"))
+import interpreter  # noqa: E402
+
+interpreter.require_or_skip("PIL", "numpy", "h5py", "tifffile")
+import h5py  # noqa: E402
+import numpy as np  # noqa: E402
+import tifffile  # noqa: E402
+from PIL import Image  # noqa: E402
+
+BUILD = Path(sys.argv.pop(1)).absolute()
+REFERENCE = runpy.run_path(str(ROOT / "tools/dev/limits-reference"))
+LIMITS = {limit.name: limit.values()[-1] for limits in REFERENCE["SECTIONS"].values() for limit in limits}
+MEMORY, SECONDS = 400 << 20, 10
+RANDOM = np.random.default_rng(0)
+# These need a server, a site or a trained model, and have no input here.
+NOT_EXCEEDED = {"features", "hub_file", *(limit.name for limit in REFERENCE["SECTIONS"]["Sites"])}
+
+
+class Probe(NamedTuple):
+    command: Callable[[int], str]  # writes an input that has this many of what is limited, and returns the command
+    message: str  # part of the error; {} stands for the limit
+    plugin: str = ""
+
+
+def put(name: str, contents: str | bytes) -> str:
+    Path(name).parent.mkdir(parents=True, exist_ok=True)
+    Path(name).write_bytes(contents.encode() if isinstance(contents, str) else contents)
+    return name
+
+
+def info(name: str, contents: str | bytes) -> str:
+    return "data info " + put(name, contents)
+
+
+def saved(save: Callable[..., object], *arguments: object, **keywords: object) -> bytes:
+    """Returns what `save` writes into the file that is its first argument."""
+    file = io.BytesIO()
+    save(file, *arguments, **keywords)
+    return file.getvalue()
+
+
+def safetensors(header: dict[str, object], data: bytes = b"") -> bytes:
+    text = json.dumps(header).encode()
+    return struct.pack("<Q", len(text)) + text + data
+
+
+def sample(side: int, flags: str) -> str:
+    """Returns `agon sample` for a generator of color images of this `side`."""
+    layers = [{"layer": "linear", "out_features": 3072, "bias": False}, {"layer": "reshape", "height": 32, "width": 32, "channels": 3},
+              {"layer": "interpolate", "size": side}]
+    put("model/model.safetensors", safetensors({"__metadata__": {"kind": "agon generator", "latent": "4", "classes": "0", "layers": json.dumps(layers)},
+                                                "0.weight": {"dtype": "F32", "shape": [3072, 4], "data_offsets": [0, 49152]}}, bytes(49152)))
+    return f"sample model {flags}"
+
+
+def plan(settings: str) -> str:
+    return "plan " + put("settings.toml", 'extends = "md-gan-ring-mlp"\n' + settings)
+
+
+def plan_layers(*layers: str) -> str:
+    return plan(f"[discriminator]\nlayers = [{', '.join(layers)}, 'linear 1']")
+
+
+def png(height: int, width: int, size: int) -> bytes:
+    """Returns a PNG file of about `size` bytes that claims this many pixels."""
+    chunks = {b"IHDR": struct.pack(">IIB4x", width, height, 8), b"IDAT": bytes(max(0, size - 57)), b"IEND": b""}
+    return b"\x89PNG\r\n\x1a\n" + b"".join(struct.pack(">I", len(data)) + kind + data + struct.pack(">I", zlib.crc32(kind + data)) for kind, data in chunks.items())
+
+
+def image(kind: str, **options: object) -> bytes:
+    return saved(Image.new("L", (8, 8)).save, kind, **options)
+
+
+def large_jpeg(ratio: int) -> bytes:
+    file = image("JPEG")
+    at = file.index(b"\xff\xc0") + 5
+    return file[:at] + struct.pack(">HH", len(file), ratio) + file[at + 4:]
+
+
+def jpeg_with_scans(count: int) -> bytes:
+    file = image("JPEG", progressive=True)
+    first, second = file.index(b"\xff\xda"), file.index(b"\xff\xc4", file.index(b"\xff\xda"))
+    return file[:first] + file[first:second] * count + b"\xff\xd9"
+
+
+def large_tiff(ratio: int) -> str:
+    size = len(saved(tifffile.imwrite, np.zeros((8, 8), np.uint8), compression="zlib", metadata=None))
+    tifffile.imwrite("x.tif", np.zeros((8, 8), np.uint8), compression="zlib", metadata=None)
+    with tifffile.TiffFile("x.tif", mode="r+b") as file:
+        for tag, value in ("ImageWidth", ratio), ("ImageLength", size), ("RowsPerStrip", size):
+            file.pages[0].tags[tag].overwrite(value)
+    return "data info x.tif"
+
+
+def nifti(slices: int) -> bytes:
+    """Returns a NIfTI-1 file with at least this many `slices` of one pixel."""
+    header = bytearray(352)
+    struct.pack_into("<i36x8h14xhh2x8ff", header, 0, 348, 4, 1, 1, 1024, -(-slices // 1024), 1, 1, 1, 2, 8, *[1] * 8, 352)
+    header[344:348] = b"n+1\0"
+    return bytes(header) + bytes(slices + 1024)
+
+
+def npy(shape: Iterable[int], padding: int = 0) -> bytes:
+    """Returns the header of an .npy file, without elements."""
+    text = f"{{'descr': '|u1', 'fortran_order': False, 'shape': {tuple(shape)}, }}".ljust(padding).encode() + b"\n"
+    return b"\x93NUMPY\2\0" + struct.pack("<I", len(text)) + text
+
+
+def zip_of(members: dict[str, bytes]) -> bytes:
+    def write(file: io.BytesIO) -> None:
+        with zipfile.ZipFile(file, "w", zipfile.ZIP_DEFLATED) as archive:
+            for name, contents in members.items():
+                archive.writestr(name, contents)
+    return saved(write)
+
+
+def bomb(_ratio: int) -> str:
+    with zipfile.ZipFile("x.zip", "w", zipfile.ZIP_DEFLATED) as archive, archive.open("0.png", "w") as member:
+        for _ in range(257):
+            member.write(bytes(1 << 20))
+    return "data info x.zip"
+
+
+def shard(fields: int) -> str:
+    with tarfile.open("train-000000.tar", "w") as archive:
+        members = {f"{key}.{field}": contents for key in range(3) for field, contents in (("png", image("PNG")), ("cls", b"1"))}
+        for name, contents in {**members, **{f"2.field{i}": b"1" for i in range(fields - 2)}}.items():
+            entry = tarfile.TarInfo(name)
+            entry.size = len(contents)
+            archive.addfile(entry, io.BytesIO(contents))
+    return "data convert webdataset train-000000.tar out.safetensors"
+
+
+def hdf5(arrays: int) -> str:
+    with h5py.File("x.h5", "w") as file:
+        file["0"] = [0]
+        for i in range(1, arrays):
+            file[str(i)] = file["0"]
+    return "data info x.h5"
+
+
+def arrays(**more: np.ndarray) -> str:
+    return info("x.npz", saved(np.savez, images=RANDOM.integers(0, 256, (20, 8, 8), np.uint8), **more))
+
+
+def image_folder(flags: str = "", name: str = "0.png", **files: str) -> str:
+    put(f"images/{name}", image("PNG"))
+    for stem, contents in files.items():
+        put(f"images/{stem.replace('_', '.')}", contents)
+    return f"data info images {flags}"
+
+
+def statistics(features: int) -> str:
+    put("stats.npz", zip_of({"mu.npy": saved(np.save, np.zeros(features)), "sigma.npy": npy((features, features)).replace(b"|u1", b"<f8")}))
+    return sample(32, "--data stats.npz --extractor random").replace("sample", "eval")
+
+
+PROBES = {
+    "samples": Probe(lambda n: sample(32, f"--count {n} --out x.npy"), "expected 1 to {:,}"),
+    "grid_images": Probe(lambda n: sample(32, f"--count {n} --out x.png"), "at most {:,} images"),
+    "grid_side": Probe(lambda n: sample(128, f"--count {n // 130 + 1} --interpolate 2 --out x.png"), "request fewer images"),
+    "grid_bytes": Probe(lambda n: sample(256, f"--count {n // (3 * 256 * 256) + 1} --out x.png"), "request fewer images"),
+    "size": Probe(lambda n: image_folder(f"--size {n}"), "{}"),
+    "synthetic": Probe(lambda n: f"data synth strokes x.safetensors --count {n}", "from 1 to {}"),
+    "epochs": Probe(lambda n: f"extractor --data strokes --epochs {n} --out x.safetensors", "at most {} epochs"),
+    "ranks": Probe(lambda n: f"launch --ranks {n} -- train", "1 to {}"),
+    "runs": Probe(lambda n: "sweep " + put("sweep.toml", f"base = 'md-gan-ring-mlp'\n[grid]\nrun.iterations = {list(range(1, n + 1))}"), "more than {} runs"),
+    "certificates": Probe(lambda n: f"certificates folder --sites {n}", "expected 1 to {}"),
+    "toml_bytes": Probe(lambda n: "plan " + put("x.toml", "#" * n), "at most {}"),
+    "toml_nesting": Probe(lambda n: plan("x = " + "[" * n + "]" * n), "more than {} deep"),
+    "toml_key": Probe(lambda n: plan("x." * n + "x = 1"), "more than {} parts"),
+    "terms": Probe(lambda n: plan(f"gan.terms = {['l1'] * n}"), "expected at most {}"),
+    "layers": Probe(lambda n: plan_layers(*["'relu'"] * (n - 1)), "more than {} layers"),
+    "random_layers": Probe(lambda n: plan_layers(*["'dropout'"] * n), "more than {} random layers"),
+    "layer_inputs": Probe(lambda n: plan_layers("{layer = 'relu', name = 'a'}", f"{{layer = 'add', inputs = {['a'] * n}}}"), "at most {} inputs"),
+    "layer_text": Probe(lambda n: plan_layers(repr("relu;".ljust(n - 4) + "relu")), "expected at most {}"),
+    "layer_integer": Probe(lambda n: plan_layers(f"'linear {n}'"), "expected at most {}"),
+    "layer_values": Probe(lambda n: plan_layers(*["'relu'"] * n), "more than {} layers and arguments"),
+    "layer_floats": Probe(lambda n: plan_layers("'reshape height=1 width=2 channels=1'", f"'interpolate size={1 << 16},{(n >> 16) + 1}'", "'flatten'"), "too large"),
+    "attributes": Probe(lambda n: arrays(attributes=RANDOM.normal(size=(20, n))), "{}"),
+    "mask_classes": Probe(lambda n: arrays(masks=np.arange(20 * 64).reshape(20, 8, 8) % n), "{}"),
+    "sample_values": Probe(lambda n: info("x.npy", npy((2, n))), "{}"),
+    "pattern_parts": Probe(lambda n: image_folder("--images " + "*a" * n), "at most {} parts"),
+    "pattern_steps": Probe(lambda _: image_folder("--images " + "*a" * 20 + "b.png", name="a" * 100 + ".png"), "too many wildcards"),
+    "table_keys": Probe(lambda n: image_folder(metadata_jsonl=json.dumps({"file_name": "0.png", **{f"k{i}": 0 for i in range(n - 1)}})), "the same few keys"),
+    "frame_pixels": Probe(lambda n: info("x.png", png(8192, n // 8192 + 1, 10000)), "at most {} in total"),
+    "frames": Probe(lambda n: info("x.nii", nifti(n)), "expected at most {}", "nifti"),
+    "png_ratio": Probe(lambda n: info("x.png", png(100, n, 100)), "impossible"),
+    "jpeg_ratio": Probe(lambda n: info("x.jpg", large_jpeg(n)), "impossible"),
+    "jpeg_scans": Probe(lambda n: info("x.jpg", jpeg_with_scans(n)), "more than {} scans"),
+    "tiff_ratio": Probe(large_tiff, "impossible", "tiff"),
+    "tiff_bands": Probe(lambda n: info("x.tif", saved(tifffile.imwrite, np.zeros((8, 8, n), np.uint8), photometric="minisblack", planarconfig="contig")), "1025", "tiff"),
+    "archive_ratio": Probe(bomb, "more than {} times its size"),
+    "archive_depth": Probe(lambda n: info("x.zip", zip_of({"a/" * n + "0.png": image("PNG")})), "{} folders"),
+    "webdataset_fields": Probe(shard, "is no WebDataset shard"),
+    "npy_header": Probe(lambda n: info("x.npy", npy((1, 1), padding=n) + b"\0"), "a complete header"),
+    "npy_axes": Probe(lambda n: info("x.npy", npy([1] * n) + b"\0"), "integers as its shape"),
+    "npz_arrays": Probe(lambda n: info("x.npz", zip_of({f"{i}.npy": npy((0,)) for i in range(n)})), "at most {} arrays"),
+    "hdf5_arrays": Probe(hdf5, "over {:,}", "hdf5"),
+    "safetensors_header": Probe(lambda n: info("x.safetensors", struct.pack("<Q", n) + b"{}".ljust(n)), "claims"),
+    "safetensors_axes": Probe(lambda n: info("x.safetensors", safetensors({"images": {"dtype": "U8", "shape": [1] * n, "data_offsets": [0, 1]}}, b"\0")), "at most {} sizes"),
+    "json_nesting": Probe(lambda n: image_folder(dataset_json='{"labels": null, "x": ' + "[" * (n - 1) + "]" * (n - 1) + "}"), "not valid JSON"),
+    "statistics": Probe(statistics, "{}"),
+}
+
+
+def cap() -> None:
+    os.sched_setaffinity(0, sorted(os.sched_getaffinity(0))[:2])  # The stacks of threads count as memory.
+    resource.setrlimit(resource.RLIMIT_DATA, (MEMORY, MEMORY))
+    resource.setrlimit(resource.RLIMIT_CPU, (SECONDS, SECONDS))
+
+
+class LimitsTest(unittest.TestCase):
+    def test_the_page_is_current(self) -> None:
+        self.assertEqual(REFERENCE["PAGE"].read_text(), REFERENCE["page"](), "run tools/dev/limits-reference")
+        self.assertEqual(set(LIMITS) - NOT_EXCEEDED, set(PROBES))
+
+    def test_each_limit_is_enforced(self) -> None:
+        self.addCleanup(os.chdir, ROOT)
+        for name, probe in PROBES.items():
+            if probe.plugin and not (BUILD / f"lib/libagon_{probe.plugin}.so").exists():
+                continue
+            with self.subTest(name), tempfile.TemporaryDirectory() as folder:
+                os.chdir(folder)
+                result = subprocess.run([BUILD / "bin/agon", *probe.command(LIMITS[name] + 1).split()], capture_output=True, text=True, timeout=120,
+                                        preexec_fn=cap, env=dict(os.environ, AGON_CACHE="cache", HF_HUB_OFFLINE="1", CUDA_VISIBLE_DEVICES=""))
+                self.assertIn(result.returncode, (2, 3), result.stderr)
+                self.assertIn(probe.message.format(LIMITS[name]), result.stderr)
+
+
+if __name__ == "__main__":
+    unittest.main()
