@@ -126,6 +126,9 @@ bool has_complete_group(const std::string& folder) {
 /// Names the sub-folder of a group's staging folder in which the callers of AtomicFileGroup::path() write.
 constexpr const char* kCallersFiles = "/.agon-drafts/";
 
+/// Stands among the names of a group for its folder, if the group has created that.
+constexpr const char* kNewFolder = ".";
+
 /// Calls `visit` with the path and the relative name of each regular file below `folder`, and returns their number. It
 /// keeps no list, because a group may have millions of files.
 int64_t for_each_file(const std::string& folder,
@@ -149,7 +152,9 @@ void move_complete_group(const std::string& folder) try {
     if (name.ends_with(".toml")) throw RefusedFile(fmt::format("{} was not written by agon; remove {}", path, group));
   });
   const auto move = [&](const std::string& path, const std::string& name) {
-    std::filesystem::rename(path, Folder(folder) / name);
+    const std::string target = Folder(folder) / name;
+    if (name.contains('/')) std::filesystem::create_directories(folder_of(target));
+    std::filesystem::rename(path, target);
   };
   while (for_each_file(group, move) > 0) continue;  // Some file systems skip entries of a folder that changes.
   std::filesystem::remove_all(group);
@@ -200,12 +205,35 @@ int sync_tree(const std::string& folder) {
   return error ? error.value() : sync_path(folder);
 }
 
-/// Checks that the file `name` of a group may be written into `folder`, and creates its sub-folder there and in
-/// `staging`.
+/// Checks that the file `name` of a group may be written into `folder`, and creates its sub-folder in `staging`.
 void prepare_group_file(const std::string& folder, const std::string& staging, const std::string& name) {
   check_replaceable(Folder(folder) / name);
-  if (const std::string inner = name.substr(0, name.rfind('/') + 1); !inner.empty())
-    for (const std::string& top : {folder, staging}) make_folder(top + "/" + inner);
+  const std::string inner = name.substr(0, name.rfind('/') + 1);
+  if (inner.empty()) return;
+  if (access((folder + "/" + inner).c_str(), W_OK) != 0 && errno != ENOENT)  // The move would fail after the commit.
+    fail_to_write(errno, "cannot write into {}/{}: {}", folder, inner, remedy(folder + "/" + name, errno));
+  make_folder(staging + "/" + inner);
+}
+
+/// Returns the hidden path beside the canonical `folder` by way of which replace_by_subfolder() moves its files.
+std::string detour_of(const std::filesystem::path& folder) {
+  return folder_of(folder) / ("." + folder.filename().string() + ".agon-group.partial");
+}
+
+/// Replaces `folder` by its sub-folder `staging`, in one step. Returns false, and changes nothing, if `folder` holds
+/// anything else or cannot be replaced.
+bool replace_by_subfolder(const std::string& folder, const std::string& staging) {
+  std::error_code error;
+  const std::filesystem::path target = std::filesystem::canonical(folder, error);
+  const std::string beside = detour_of(target);
+  if (error || renameat2(AT_FDCWD, staging.c_str(), AT_FDCWD, beside.c_str(), RENAME_NOREPLACE) != 0) return false;
+  if (rename(beside.c_str(), target.c_str()) == 0) {
+    sync_path(folder_of(target));
+    return true;
+  }
+  if (rename(beside.c_str(), staging.c_str()) != 0)
+    fail_to_write(errno, "cannot write into {}: {}; the new files are in {}", folder, reason(errno), beside);
+  return false;
 }
 
 }  // namespace
@@ -275,6 +303,12 @@ void AtomicFile::abort(int error) {
 
 void AtomicFile::write(const void* data, size_t bytes) {
   if (const int error = write_all(file_, data, bytes)) abort(error);
+  // Let the disk begin with each finished part of a large file, so that commit() has little left to wait for.
+  constexpr off_t kPartBytes = 4 << 20;
+  const off_t end = lseek(file_, 0, SEEK_CUR);
+  const off_t first = (end - static_cast<off_t>(bytes)) / kPartBytes * kPartBytes;
+  if (const off_t last = end / kPartBytes * kPartBytes; last > first)
+    sync_file_range(file_, first, last - first, SYNC_FILE_RANGE_WRITE);
 }
 
 void AtomicFile::rewrite(uint64_t offset, const void* data, size_t bytes) {
@@ -385,12 +419,19 @@ void LineFile::sync() {
 
 AtomicFileGroup::AtomicFileGroup(const std::string& folder)
     : folder_(folder), hidden_(folder + "/.agon-group.partial") {
+  std::error_code ignored;
+  if (!std::filesystem::exists(folder, ignored)) names_.insert(kNewFolder);
   make_folder(folder);
   finish_replacing(folder);
-  lock_ = open(folder.c_str(), O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-  const int error = lock_ < 0 ? errno : lock(lock_);
+  int error = 0;
+  do {  // The group that has held the lock may have replaced the folder.
+    if (lock_ >= 0) close(lock_);
+    lock_ = open(folder.c_str(), O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    error = lock_ < 0 ? errno : lock(lock_);
+  } while (error == 0 && !still_names(folder + "/", lock_));
   std::error_code failure(error, std::generic_category());
   if (!failure) std::filesystem::remove_all(hidden_, failure);  // leftover of a killed process
+  if (!failure) std::filesystem::remove_all(detour_of(std::filesystem::canonical(folder, ignored)), ignored);
   if (!failure) try {
       move_complete_group(folder_);  // Finish the commit of a process that was killed while this one waited.
       OutputCheck::repeat(folder_);
@@ -430,6 +471,7 @@ void AtomicFileGroup::commit() {
   const auto check = [&](int error) {
     if (error != 0) fail_to_write(error, "cannot write into {}: {}; nothing was changed", folder_, reason(error));
   };
+  const bool is_new_folder = names_.erase(kNewFolder) > 0;
   // Take the files that path() has named, and remove the others beside them, such as a writer's temporary files.
   for (const std::string& name : names_)
     check(rename((hidden_ + kCallersFiles + name).c_str(), (hidden_ + "/" + name).c_str()) == 0 ? 0 : errno);
@@ -438,10 +480,15 @@ void AtomicFileGroup::commit() {
   check(error ? error.value() : sync_tree(hidden_));
   // Programs that take no lock may have written into the folder meanwhile.
   OutputCheck::repeat(folder_);
-  for_each_file(hidden_, [&](const std::string&, const std::string& name) {
+  const int64_t files = for_each_file(hidden_, [&](const std::string&, const std::string& name) {
     const std::string target = folder_ + "/" + name;
     if (names_.contains(name) || access(target.c_str(), F_OK) == 0) OutputCheck::repeat(target);
   });
+  constexpr int64_t kManyFiles = 256;  // Moving fewer takes no noticeable time.
+  if (is_new_folder && files >= kManyFiles && replace_by_subfolder(folder_, hidden_)) {
+    hidden_.clear();  // That path now belongs to whoever locks the new folder.
+    return;
+  }
   // This rename is the commit point: if the process is killed after it, finish_replacing() moves the files.
   check(rename(hidden_.c_str(), (folder_ + kCompleteGroup).c_str()) == 0 ? 0 : errno);
   fsync(lock_);

@@ -104,7 +104,9 @@ def large_jpeg(ratio: int) -> bytes:
 def jpeg_with_scans(count: int) -> bytes:
     file = image("JPEG", progressive=True)
     first, second = file.index(b"\xff\xda"), file.index(b"\xff\xc4", file.index(b"\xff\xda"))
-    return file[:first] + file[first:second] * count + b"\xff\xd9"
+    scan = bytearray(file[first:second])
+    scan[9] = 0  # A scan of all bits of the DC coefficients may be repeated.
+    return file[:first] + scan * count + b"\xff\xd9"
 
 
 def large_tiff(ratio: int) -> str:
@@ -199,10 +201,10 @@ PROBES = {
     "layer_inputs": Probe(lambda n: plan_layers("{layer = 'relu', name = 'a'}", f"{{layer = 'add', inputs = {['a'] * n}}}"), "at most {} inputs"),
     "layer_text": Probe(lambda n: plan_layers(repr("relu;".ljust(n - 4) + "relu")), "expected at most {}"),
     "layer_integer": Probe(lambda n: plan_layers(f"'linear {n}'"), "expected at most {}"),
-    "layer_values": Probe(lambda n: plan_layers(*["'relu'"] * n), "more than {} layers and arguments"),
+    "layer_values": Probe(lambda n: plan_layers(f"{{layer = 'add', inputs = {[0] * n}}}"), "more than {} layers and arguments"),
     "layer_floats": Probe(lambda n: plan_layers("'reshape height=1 width=2 channels=1'", f"'interpolate size={1 << 16},{(n >> 16) + 1}'", "'flatten'"), "too large"),
     "attributes": Probe(lambda n: arrays(attributes=RANDOM.normal(size=(20, n))), "{}"),
-    "mask_classes": Probe(lambda n: arrays(masks=np.arange(20 * 64).reshape(20, 8, 8) % n), "{}"),
+    "mask_classes": Probe(lambda n: arrays(masks=np.arange(20 * 64).reshape(20, 8, 8) % n) + " --mask-classes " + ",".join(map(str, range(n))), "{}"),
     "sample_values": Probe(lambda n: info("x.npy", npy((2, n))), "{}"),
     "pattern_parts": Probe(lambda n: image_folder("--images " + "*a" * n), "at most {} parts"),
     "pattern_steps": Probe(lambda _: image_folder("--images " + "*a" * 20 + "b.png", name="a" * 100 + ".png"), "too many wildcards"),

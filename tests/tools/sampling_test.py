@@ -105,7 +105,7 @@ class Values(Case):
                 np.testing.assert_array_equal(np.load("x.npy"), images)
                 np.testing.assert_array_equal(read_packed("x.safetensors")["images"], images.transpose(0, 3, 1, 2))
                 files = sorted(Path(str(channels)).glob("0*"))
-                np.testing.assert_array_equal([(tifffile.imread if path.suffix == ".tif" else Image.open)(path) for path in files], images.squeeze())
+                np.testing.assert_array_equal([tifffile.imread(path) if path.suffix == ".tif" else np.asarray(Image.open(path)) for path in files], images.squeeze())
                 for path in stacks:
                     if path.endswith(".tif"):
                         np.testing.assert_array_equal(tifffile.imread(path), images.squeeze())
@@ -158,7 +158,7 @@ class Values(Case):
                 self.assertEqual(("soft_labels" in table, os.path.exists("x/soft_labels.npy")), (classes == 32, classes == 33))
                 soft_labels = np.float32(table["soft_labels"]) if classes == 32 else np.load("x/soft_labels.npy")
                 np.testing.assert_array_equal(soft_labels, arrays["soft_labels"])
-        self.assertIn("1,200", self.agon("data info x --hold-out no"))
+        self.assertIn("1200 images", self.agon("data info x --hold-out no"))
 
         shutil.rmtree("x")
         self.sample("x/", count=60)
@@ -210,18 +210,29 @@ class Resources(Case):
             self.assertEqual(files_of("out"), before)
 
     def test_a_power_cut_leaves_all_files_of_a_folder_or_none(self) -> None:
-        command = "sample run --count 140 --out out/x/"
-        self.agon(command, faults={"LOG": "calls"})
-        whole, calls = files_of("out/x"), Path("calls").read_text().splitlines()
-        commit = next(i for i, call in enumerate(calls, 1) if call.endswith("/.agon-replacing"))
-        for at in len(calls) // 4, commit, commit + 1, commit + 50:
-            with self.subTest(at=at):
-                shutil.rmtree("out/x")
-                self.agon(command, -9, faults={"KIND": "cut", "AT": str(at)})
-                if at <= commit:
-                    self.assertEqual(os.listdir("out/x"), [".agon-group.partial"])
-                self.agon(command, 0 if at <= commit else 2)  # It starts again, or it finishes the move and then refuses.
-                self.assertEqual(files_of("out/x"), whole)
+        command = f"sample run --count {COUNT} --out out/x/"
+        for exists, commit_target in (False, "/out/x"), (True, "/.agon-replacing"):  # A new folder is replaced as a whole.
+            def run(code: int, **faults: str) -> None:
+                shutil.rmtree("out")
+                os.makedirs("out/x" if exists else "out")
+                self.agon(command, code, faults=faults)
+            run(0, LOG=f"calls-{exists}")
+            whole, calls = files_of("out/x"), Path(f"calls-{exists}").read_text().splitlines()
+            commit = next(i for i, call in enumerate(calls, 1) if call.startswith("rename") and call.endswith(commit_target))
+            for at in len(calls) // 4, commit, commit + 1, min(commit + 50, len(calls)):
+                with self.subTest(exists=exists, at=at):
+                    run(-9, KIND="cut", AT=str(at))
+                    if at <= commit:
+                        self.assertEqual(list(Path("out/x").glob("[!.]*")), [])
+                    self.agon(command, 0 if at <= commit else 2)  # It starts again, or it finishes the move and then refuses.
+                    self.assertEqual((os.listdir("out"), files_of("out/x")), (["x"], whole))
+
+    def test_only_one_of_several_commands_fills_a_folder(self) -> None:
+        commands = [[BUILD / "bin/agon", *f"sample run --count 2000 --device cpu --seed {seed} --out out/x/".split()] for seed in range(3)]
+        codes = [process.wait(300) for process in [subprocess.Popen(command, stderr=subprocess.DEVNULL) for command in commands]]
+        self.assertEqual(sorted(codes), [0, 2, 2])
+        self.agon(f"sample run --count 2000 --seed {codes.index(0)} --out alone/")
+        self.assertEqual(files_of("out"), {f"x/{name}": contents for name, contents in files_of("alone").items()})
 
 
 if __name__ == "__main__":

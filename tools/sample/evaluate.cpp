@@ -102,8 +102,8 @@ struct StatisticsFile {
     const bool is_mean = mu.type.is_float() && mu.shape.size() == 1 && mu.size() >= 1 && mu.size() <= kMaxWidth;
     const bool are_moments = is_mean && sigma.type.is_float() && sigma.shape == std::vector{mu.size(), mu.size()};
     if (!are_moments)
-      fail(ErrorCode::kData, "expected floats mu [D] and sigma [D, D] in {}, got {} and {}", path, mu.text(),
-           sigma.text());
+      fail(ErrorCode::kData, "expected floats mu [D] and sigma [D, D] in {}, got {} and {}; D may be at most {}", path,
+           mu.text(), sigma.text(), kMaxWidth);
     const auto numbers = [&](const NamedArray& array) {
       const ArrayElements elements(array, path);
       std::vector<double> values(array.size());

@@ -485,7 +485,7 @@ struct TiffOutput {
   }
 };
 
-using TiffFile = std::unique_ptr<TIFF, decltype(&TIFFClose)>;
+using TiffWriter = std::unique_ptr<TIFF, decltype(&TIFFClose)>;
 
 /// Returns the mode for opening a file for `raster`, which selects BigTIFF from 2 GiB on.
 const char* write_mode(const Raster& raster) {
@@ -520,7 +520,7 @@ bool append_pages(TIFF* file, const Raster& raster, std::string_view samples) {
 
 std::string encode(const Raster& raster) {
   TiffOutput output;
-  const TiffFile file(
+  const TiffWriter file(
       TIFFClientOpen(
           "TIFF", write_mode(raster), &output, TiffOutput::read, TiffOutput::write, TiffOutput::seek,
           [](thandle_t) { return 0; }, [](thandle_t handle) -> toff_t { return TiffOutput::of(handle).bytes.size(); },
@@ -537,7 +537,7 @@ void write_pages(const Raster& layout, const RasterParts& parts, AtomicFile& dra
       fail(ErrorCode::kRun, "cannot write {}: {}; nothing was changed", draft.path(),
            errno == 0 ? "libtiff has failed" : std::generic_category().message(errno));
   };
-  const TiffFile file(TIFFOpen(draft.draft_path().c_str(), write_mode(layout)), TIFFClose);
+  const TiffWriter file(TIFFOpen(draft.draft_path().c_str(), write_mode(layout)), TIFFClose);
   check(file != nullptr);
   parts([&](std::string_view samples) {
     errno = 0;
