@@ -81,6 +81,7 @@ nav:
       - reference/fault-tolerance.md
       - reference/data-formats.md
       - reference/image-formats.md
+      - reference/limits.md
       - reference/run-folder.md
       - reference/audit-result.md
       - reference/audit-log.md

@@ -53,9 +53,6 @@ void decode(DecodeJob& job) {
 std::string encode(const Raster& raster) {
   constexpr int kMillisecondsPerFrame = 50;
   const auto height = static_cast<int>(raster.height), width = static_cast<int>(raster.width);
-  if (std::max(height, width) > WEBP_MAX_DIMENSION)
-    fail(ErrorCode::kUsage, "expected at most {} pixels a side for a WebP file, got {} x {}; request fewer images",
-         WEBP_MAX_DIMENSION, height, width);
   const std::unique_ptr<WebPAnimEncoder, decltype(&WebPAnimEncoderDelete)> encoder(
       WebPAnimEncoderNew(width, height, nullptr), WebPAnimEncoderDelete);
   WebPConfig config;

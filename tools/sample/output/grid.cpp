@@ -16,6 +16,7 @@ namespace agon::app {
 namespace {
 
 constexpr int64_t kMaxGridImages = 10000;
+constexpr int64_t kMaxWebpSide = 16383;  // pixels; a limit of the format
 
 /// Returns false if samples are drawn as plots, or with the outlines of their masks.
 bool is_drawn_as_it_is(const SamplingSpec& spec) {
@@ -47,6 +48,12 @@ void check_grid(const SampleOutput& output, const SamplingSpec& spec, int64_t co
   const auto [channels, height, width] = tile_shape(spec);
   const int64_t frames = std::max<int64_t>(1, output.frames);
   const GridLayout grid = grid_layout(count / frames, height, width, channels, output.grid);
+  if (output.frames > 0) {
+    if (std::max(grid.height, grid.width) > kMaxWebpSide)
+      fail(ErrorCode::kUsage, "expected at most {} pixels a side for a WebP file, got {} x {}; request fewer images",
+           kMaxWebpSide, grid.height, grid.width);
+    encode_frames("WebP", {{.height = 1, .width = 1, .channels = 1, .pixels = {0}}});  // Throws if this build cannot.
+  }
   const int64_t played_frames = std::max<int64_t>(1, 2 * frames - 2);
   const int64_t sample_bytes = count * spec.sample.size() * (spec.is_float ? 4 : 1);
   const int64_t grid_bytes = played_frames * grid.height * grid.width * channels;  // held twice while it is encoded
