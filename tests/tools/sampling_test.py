@@ -109,9 +109,9 @@ class Values(Case):
                 for path in stacks:
                     if path.endswith(".tif"):
                         np.testing.assert_array_equal(tifffile.imread(path), images.squeeze())
-                    else:  # [W, H, N], with the channels as a record or as the fourth axis
-                        voxels = np.ascontiguousarray(nibabel.load(path).dataobj).view(np.uint8).reshape(11, 9, 900, channels)
-                        np.testing.assert_array_equal(voxels.transpose(2, 1, 0, 3), images)
+                    else:  # [H, W, N], with the channels as a record or as the fourth axis
+                        voxels = np.ascontiguousarray(nibabel.load(path).dataobj).view(np.uint8).reshape(9, 11, 900, channels)
+                        np.testing.assert_array_equal(voxels.transpose(2, 0, 1, 3), images)
 
     def test_pixels_are_rounded_and_clipped(self) -> None:
         halves = np.float32((np.arange(255) + 0.5) / 127.5 - 1)
@@ -163,7 +163,7 @@ class Values(Case):
         shutil.rmtree("x")
         self.sample("x/", count=60)
         np.savez("unseen.npz", images=RANDOM.integers(0, 256, (66, 16, 16), np.uint8), labels=np.arange(66) % 33)
-        audit = "--data data.npz --unseen unseen.npz --steps 2 --max-workers 0 --extractor none --threads 1 --json"
+        audit = "--data data.npz --unseen unseen.npz --steps 10 --max-workers 0 --extractor none --threads 1 --json"
         from_folder, from_archive = (json.loads(self.agon(f"audit {source} {audit}").splitlines()[0]) for source in ("x", "x.npz"))
         self.assertEqual(from_folder["membership"]["soft_labels"], from_archive["membership"]["soft_labels"])
         self.assertNotIn("not audited", str(from_folder["reasons"]))
