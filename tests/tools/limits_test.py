@@ -88,7 +88,8 @@ def plan_layers(*layers: str) -> str:
 def png(height: int, width: int, size: int) -> bytes:
     """Returns a PNG file of about `size` bytes that claims this many pixels."""
     chunks = {b"IHDR": struct.pack(">IIB4x", width, height, 8), b"IDAT": bytes(max(0, size - 57)), b"IEND": b""}
-    return b"\x89PNG\r\n\x1a\n" + b"".join(struct.pack(">I", len(data)) + kind + data + struct.pack(">I", zlib.crc32(kind + data)) for kind, data in chunks.items())
+    return b"\x89PNG\r\n\x1a\n" + b"".join(struct.pack(">I", len(data)) + kind + data + struct.pack(">I", zlib.crc32(kind + data))
+                                           for kind, data in chunks.items())
 
 
 def image(kind: str, **options: object) -> bytes:
@@ -203,7 +204,8 @@ PROBES = {
     "layer_text": Probe(lambda n: plan_layers(repr("relu;".ljust(n - 4) + "relu")), "expected at most {}"),
     "layer_integer": Probe(lambda n: plan_layers(f"'linear {n}'"), "expected at most {}"),
     "layer_values": Probe(lambda n: plan_layers(f"{{layer = 'add', inputs = {[0] * n}}}"), "more than {} layers and arguments"),
-    "layer_floats": Probe(lambda n: plan_layers("'reshape height=1 width=2 channels=1'", f"'interpolate size={1 << 16},{(n >> 16) + 1}'", "'flatten'"), "too large"),
+    "layer_floats": Probe(lambda n: plan_layers("'reshape height=1 width=2 channels=1'", f"'interpolate size={1 << 16},{(n >> 16) + 1}'", "'flatten'"),
+                          "too large"),
     "attributes": Probe(lambda n: arrays(attributes=RANDOM.normal(size=(20, n))), "{}"),
     "mask_classes": Probe(lambda n: arrays(masks=np.arange(20 * 64).reshape(20, 8, 8) % n) + " --mask-classes " + ",".join(map(str, range(n))), "{}"),
     "sample_values": Probe(lambda n: info("x.npy", npy((2, n))), "{}"),
@@ -216,7 +218,8 @@ PROBES = {
     "jpeg_ratio": Probe(lambda n: info("x.jpg", large_jpeg(n)), "impossible"),
     "jpeg_scans": Probe(lambda n: info("x.jpg", jpeg_with_scans(n)), "more than {} scans"),
     "tiff_ratio": Probe(large_tiff, "impossible", "tiff"),
-    "tiff_bands": Probe(lambda n: info("x.tif", saved(tifffile.imwrite, np.zeros((8, 8, n), np.uint8), photometric="minisblack", planarconfig="contig")), "1025", "tiff"),
+    "tiff_bands": Probe(lambda n: info("x.tif", saved(tifffile.imwrite, np.zeros((8, 8, n), np.uint8), photometric="minisblack", planarconfig="contig")),
+                        "1025", "tiff"),
     "archive_ratio": Probe(bomb, "more than {} times its size"),
     "archive_depth": Probe(lambda n: info("x.zip", zip_of({"a/" * n + "0.png": image("PNG")})), "{} folders"),
     "webdataset_fields": Probe(shard, "is no WebDataset shard"),
@@ -225,7 +228,8 @@ PROBES = {
     "npz_arrays": Probe(lambda n: info("x.npz", zip_of({f"{i}.npy": npy((0,)) for i in range(n)})), "at most {} arrays"),
     "hdf5_arrays": Probe(hdf5, "over {:,}", "hdf5"),
     "safetensors_header": Probe(lambda n: info("x.safetensors", struct.pack("<Q", n) + b"{}".ljust(n)), "claims"),
-    "safetensors_axes": Probe(lambda n: info("x.safetensors", safetensors({"images": {"dtype": "U8", "shape": [1] * n, "data_offsets": [0, 1]}}, b"\0")), "at most {} sizes"),
+    "safetensors_axes": Probe(lambda n: info("x.safetensors", safetensors({"images": {"dtype": "U8", "shape": [1] * n, "data_offsets": [0, 1]}}, b"\0")),
+                              "at most {} sizes"),
     "json_nesting": Probe(lambda n: image_folder(dataset_json='{"labels": null, "x": ' + "[" * (n - 1) + "]" * (n - 1) + "}"), "not valid JSON"),
     "statistics": Probe(statistics, "{}"),
 }

@@ -29,7 +29,7 @@ RANDOM = np.random.default_rng(0)
 COUNT = 300  # three blocks, of which the last is shorter
 TRAIN = "train --iterations 1 --workers 1 --hold-out no --device cpu --quiet --out run --set run.threads=1 run.evaluate_every=0"
 # A child inherits the peak memory of its parent, so a small process starts agon.
-PRINT_PEAK = "import os, sys; print(os.wait4(os.posix_spawn(sys.argv[1], sys.argv[1:], os.environ), 0)[2].ru_maxrss)"
+PRINT_PEAK = (sys.executable, "-S", "-c", "import os, sys; print(os.wait4(os.posix_spawn(sys.argv[1], sys.argv[1:], os.environ), 0)[2].ru_maxrss)")
 
 
 def plugin_files(*names: str) -> list[str]:
@@ -105,7 +105,8 @@ class Values(Case):
                 np.testing.assert_array_equal(np.load("x.npy"), images)
                 np.testing.assert_array_equal(read_packed("x.safetensors")["images"], images.transpose(0, 3, 1, 2))
                 files = sorted(Path(str(channels)).glob("0*"))
-                np.testing.assert_array_equal([tifffile.imread(path) if path.suffix == ".tif" else np.asarray(Image.open(path)) for path in files], images.squeeze())
+                stored = [tifffile.imread(path) if path.suffix == ".tif" else np.asarray(Image.open(path)) for path in files]
+                np.testing.assert_array_equal(stored, images.squeeze())
                 for path in stacks:
                     if path.endswith(".tif"):
                         np.testing.assert_array_equal(tifffile.imread(path), images.squeeze())
@@ -180,7 +181,7 @@ class Resources(Case):
     def test_memory_does_not_grow_with_the_count(self) -> None:
         for out in "x.npy", "x.npz", "x.safetensors", "/", *plugin_files("x.tif", "x.nii.gz"):
             with self.subTest(out=out):
-                small, large = (int(self.agon(f"sample run --count {count} --out out/{count}{out}", wrapper=(sys.executable, "-S", "-c", PRINT_PEAK)).split()[0])
+                small, large = (int(self.agon(f"sample run --count {count} --out out/{count}{out}", wrapper=PRINT_PEAK).split()[0])
                                 for count in (2000, 20000))
                 self.assertTrue(os.path.exists(f"out/20000{out}"))
                 self.assertLess(large, 1.1 * small)
