@@ -21,6 +21,7 @@ set(AGON_CPU_SOURCES
     kernels/cpu/device.cpp
     kernels/cpu/embedding.cpp
     kernels/cpu/gemm/amx.cpp
+    kernels/cpu/gemm/blocked_gemm.cpp
     kernels/cpu/gemm/gemm.cpp
     kernels/cpu/gemm/pack.cpp
     kernels/cpu/gemm/skinny_gemm.cpp
@@ -32,6 +33,7 @@ set(AGON_CPU_SOURCES
     kernels/cpu/mixing.cpp
     kernels/cpu/normalization.cpp
     kernels/cpu/optimizers.cpp
+    kernels/cpu/packed_weights.cpp
     kernels/cpu/pooling.cpp
     kernels/cpu/random.cpp
     kernels/cpu/resize.cpp

@@ -55,6 +55,7 @@ Generator::Generator(std::shared_ptr<Device> device, SamplingSpec spec)
     : device_(std::move(device)), spec_(std::move(spec)) {
   model_ = std::make_unique<BatchedModel>(device_, spec_.network,
                                           ModelOptions{.replicas = 1, .intra_op = true, .trains = false});
+  model_->fix_weights();
 }
 
 void Generator::set(const GeneratorWeights& weights) { set(std::vector<MixtureComponent>{{weights}}); }

@@ -34,6 +34,7 @@ Teacher::Teacher(std::shared_ptr<Device> device, const SupervisedTask& task, Gen
   if (!weights_.is_finite())
     throw Diverged("training diverged: a weight of the teacher is NaN or infinite; start again with teacher.steps=0");
   model_.set_replica(0, weights_.weights, weights_.state);
+  model_.fix_weights();
 }
 
 Teacher Teacher::open(std::shared_ptr<Device> device, const std::string& path) try {

@@ -194,6 +194,7 @@ FeatureExtractor::FeatureExtractor(std::shared_ptr<Device> device, ExtractorCard
   if (const int64_t features = network->output(network->outputs().size() - 1).size(); features > kMaxFeatures)
     fail(ErrorCode::kData, "expected a feature extractor with at most {} features, got one with {}; use another",
          kMaxFeatures, features);
+  model_->fix_weights();
 }
 
 FeatureExtractor::FeatureExtractor(std::shared_ptr<Device> device, const ExtractorCard& card,

@@ -38,6 +38,7 @@ Model standalone_model(const std::shared_ptr<Device>& device, std::shared_ptr<co
   auto batched =
       std::make_unique<BatchedModel>(device, std::move(network), ModelOptions{.intra_op = true, .trains = false});
   batched->set_replica(0, weights.weights, weights.state);
+  batched->fix_weights();
   const Model model(StandaloneTape::of(device), *batched);
   model.impl().owned = std::move(batched);
   return model;

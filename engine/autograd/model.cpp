@@ -520,6 +520,7 @@ void ModelImpl::change_weights(const char* call) {
   if (has_gradients) fail(ErrorCode::kUsage, "the {} has gradients from backward(); step() it before {}", name(), call);
   tape->check_can_compute();
   if (std::string_view(call) != "update_bn()") tape->check_may_change(call);  // A preview restores the buffers.
+  batched.unfix_weights();
   changed_by = call;
   ++version;
   tape->note(static_cast<double>(number));

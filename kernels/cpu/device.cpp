@@ -92,15 +92,18 @@ class CpuDevice final : public Device {
     std::memset(begin, 0, total_bytes);
     void* const memory = static_cast<std::byte*>(begin) + offset;
     static_cast<void**>(memory)[-1] = begin;  // for release()
+    stream_.packed_weights().add_block(memory, bytes);
     return memory;
   }
   void release(void* memory) noexcept override {
     deferred_.run([&] { complete_stream().flush(); });  // queued operations may still use it
+    stream_.packed_weights().remove_block(memory);
     if (memory) std::free(static_cast<void**>(memory)[-1]);
   }
 
   void upload(void* to, const void* from, size_t bytes) override {
     flush();
+    stream_.packed_weights().forget(to);
     if (bytes > 0) std::memcpy(to, from, bytes);  // an empty array may be null
   }
   void download(void* to, const void* from, size_t bytes) override {
@@ -108,7 +111,8 @@ class CpuDevice final : public Device {
     if (bytes > 0) std::memcpy(to, from, bytes);  // an empty array may be null
   }
   void copy(void* to, const void* from, size_t bytes) override {
-    stream().add({1, 1, /*cross_replica=*/true, [=](int64_t, int64_t) {
+    stream().add({1, 1, /*cross_replica=*/true, [=, this](int64_t, int64_t) {
+                    stream_.packed_weights().forget(to);
                     if (bytes > 0) std::memmove(to, from, bytes);
                   }});
   }
@@ -127,7 +131,7 @@ class CpuDevice final : public Device {
     deferred_.rethrow();
     if constexpr (requires { op.derivative; }) check_derivative(op);
     if constexpr (requires { op.precision; } && !std::is_same_v<Op, ops::DenseStep>)
-      if (op.precision == Precision::kFp16) return cpu::run_in_fp16(complete_stream(), op);
+      if (op.precision == Precision::kFp16) return cpu::run_in_fp16(complete_stream(), op, fp16_copies_);
     chains_.add(as_computed(op), [&](const auto& due) { cpu::enqueue(stream_, due); });
   }
   /// Returns the stream, with all operations so far in it.
@@ -143,6 +147,7 @@ class CpuDevice final : public Device {
 
   ChainBuilder chains_;
   cpu::Stream stream_;
+  cpu::Fp16Copies fp16_copies_;
   DeferredError deferred_;
   size_t blocks_ = 0;  // allocations so far
 };

@@ -8,6 +8,8 @@
 #include <string>
 #include <vector>
 
+#include "kernels/cpu/packed_weights.h"
+
 namespace agon::cpu {
 
 /// Describes replicas x chunks work items that may run in any order on any thread. A partition that affects rounding
@@ -41,6 +43,8 @@ class Stream {
   int active_threads() const;
   /// Switches between the two thread counts (see Device::set_exclusive).
   void set_exclusive(bool exclusive);
+  /// Returns the copies that the tasks keep of constant weights.
+  PackedWeights& packed_weights() { return packed_weights_; }
 
  private:
   class Pool;
@@ -48,6 +52,7 @@ class Stream {
   std::unique_ptr<Pool> pool_, larger_pool_;  // the second is created on first exclusive use
   bool exclusive_ = false;
   std::vector<Task> queue_;
+  PackedWeights packed_weights_;
 };
 
 /// Returns thread-local scratch memory for `floats` elements, 64-byte aligned and uninitialized. It is valid until this

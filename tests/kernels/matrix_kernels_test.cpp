@@ -156,6 +156,9 @@ const GemmCase kGemmCases[] = {
     {"tall", 1, 784, 64, 20, true},
     {"aligned edges", 2, 68, 72, 260, true},
     // Skinny GEMMs: few rows, or short reductions.
+    {"1 row", 2, 1, 70, 83, true},
+    {"1 column", 2, 70, 1, 83, true},
+    {"sums of 1", 2, 9, 70, 1, true},
     {"2 rows", 2, 2, 23, 259, true},
     {"3 rows", 2, 3, 24, 300},
     {"4 rows", 2, 4, 25, 64, true},
@@ -175,6 +178,9 @@ const GemmCase kGemmCases[] = {
     {"sums of 10", 2, 41, 19, 10, true},
     {"sums of 24", 2, 67, 33, 24},
     {"sums of 60", 1, 7, 1115, 60, true},
+    // The blocked GEMM: several blocks of rows, of columns, and of the reduction.
+    {"wide blocks", 1, 301, 4133, 9},
+    {"deep blocks", 1, 263, 83, 777, true},
 };
 
 enum class Kind { kNN, kNT, kTN, kTT };
@@ -274,13 +280,13 @@ TEST_P(GemmTest, DoesNotDependOnThreadsOrNeighbors) {
   ASSERT_EQ(std::memcmp(last.c.at(0), one.c.at(x.R - 1), static_cast<size_t>(one.c.count) * sizeof(float)), 0);
 }
 
-// The CPU splits a skinny GEMM into as many strips as it has threads. These shapes reach each skinny kernel, with
-// strips of rows and of columns. The last is oneDNN's, whose AVX-512 kernels round it differently in narrow strips.
+// The CPU splits its own GEMMs into as many strips as it has threads. These shapes reach each kernel, with strips
+// of rows and of columns. The last is oneDNN's, whose AVX-512 kernels round it differently in narrow strips.
 TEST(Gemm, IsBitwiseIdenticalForAnyNumberOfThreads) {
-  const GemmCase cases[] = {{"tiny batch", 1, 7, 1301, 523, true}, {"small batch", 1, 20, 523, 784},
-                            {"whole vectors", 1, 32, 1030, 1025},  {"tall", 1, 499, 61, 200, true},
-                            {"tall batch", 1, 64, 63, 600},        {"one column", 1, 11003, 1, 250},
-                            {"large batch", 1, 83, 618, 1110}};
+  const GemmCase cases[] = {
+      {"tiny batch", 1, 7, 1301, 523, true}, {"small batch", 1, 20, 523, 784}, {"whole vectors", 1, 32, 1030, 1025},
+      {"tall", 1, 499, 61, 200, true},       {"tall batch", 1, 64, 63, 600},   {"one column", 1, 11003, 1, 250},
+      {"large batch", 1, 83, 618, 1110},     {"one row", 1, 1, 1301, 900},     {"small weights", 1, 83, 318, 1110}};
   for (const GemmCase& x : cases) {
     const GemmRun before(x);
     for (const Kind kind : {Kind::kNN, Kind::kNT, Kind::kTN}) {

@@ -8,6 +8,8 @@
 
 namespace agon::cpu {
 
+class PackedWeights;
+
 /// Describes one replica's ungrouped convolution, or a chunk of it. The fields are those of ops::Convolution.
 struct ConvShape {
   ops::Convolution::Direction direction;  ///< pass to compute
@@ -22,6 +24,7 @@ struct ConvShape {
   int64_t stride;                         ///< pixels, along both axes
   Size2d pad;                             ///< pixels on each side
   Precision precision;                    ///< rounding of the operands
+  PackedWeights* packed = nullptr;        ///< if set, w is constant, and the kernels keep their copies of it there
   auto operator<=>(const ConvShape&) const = default;
 
   /// Returns the shape of an operation, ignoring its groups.

@@ -157,7 +157,9 @@ void enqueue(Stream& stream, const ops::Convolution& op) {
 #endif
   if (op.groups > 1) return enqueue_groups(stream, op);
   if (const std::optional<ops::Gemm> gemm = as_skinny_gemm(op)) return enqueue(stream, *gemm);
-  const ConvShape whole = ConvShape::of(op);
+  ConvShape whole = ConvShape::of(op);
+  if (has_tiles() && op.w_lifetime == WeightLifetime::kConstant && op.precision == Precision::kFp32)
+    whole.packed = &stream.packed_weights();
   const Partition partition = make_partition(whole, op.intra_op);
   const bool tiles = has_tiles(), selects_columns = tiles && partition.by_columns;
   // The tiled kernels take the whole shape and a range of columns (in units of 16). oneDNN needs the shape of the

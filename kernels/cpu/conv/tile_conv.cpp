@@ -180,12 +180,20 @@ void sweep_amx(const WindowGemm& p, int64_t low, int64_t rows, int64_t words, co
   }
 }
 
+/// Says where a WindowGemm's panels are kept if its weights are constant.
+struct KeptPanels {
+  PackedWeights* copies = nullptr;  // null: they are packed in each call
+  const float* weights = nullptr;
+  int64_t first_tap = 0;  // of a phase of an input gradient
+  int64_t stride = 0;     // of an input gradient
+};
+
 /// Runs a WindowGemm. pack(u, begin, vectors, to) packs the weights of window row u for a panel of columns.
 /// `in_place`, if not null, holds the weights of the only panel, which then need no packing.
 template <class T, class Pack>
 // NOLINTNEXTLINE(readability-function-cognitive-complexity): a tuned loop nest over tiles
 void multiply(const WindowGemm& p, Columns columns, const T* source, float* target, Pack pack,
-              const float* in_place = nullptr) {
+              const float* in_place = nullptr, const KeptPanels& kept = {}) {
   // Processes as many window rows at a time as keep their weights in the L2 cache.
   each_panel(columns, [&](int64_t begin, int64_t vectors) {
     const int64_t used = words_for<T>(p.taps * p.depth), width = vectors * kVector;
@@ -204,11 +212,19 @@ void multiply(const WindowGemm& p, Columns columns, const T* source, float* targ
                     accumulate,
                     complete ? p.epilogue : ReplicaEpilogue()};
     };
+    const float* whole = in_place;  // the packed weights of all window rows, if they exist
+    if (!whole && kept.copies && p.rows * p.taps > 0)
+      whole = kept.copies->get(kept.weights,
+                               {PackedWeights::kConvolution, kept.stride, kept.first_tap, p.rows, p.taps, p.depth,
+                                p.columns, begin, vectors},
+                               p.rows * row_floats + kVector, [&](float* to) {
+                                 for (int64_t u = 0; u < p.rows; ++u) pack(u, begin, vectors, to + u * row_floats);
+                               });
     // Each pass packs the weights of window rows [u, end), and multiplies all windows by them.
     for (int64_t u = 0; u == 0 || u < p.rows; u += max) {
       const int64_t end = std::min(u + max, p.rows);
-      const float* const panel = in_place ? in_place + u * row_floats : packed;
-      for (int64_t v = u; v < end && !in_place; ++v) {
+      const float* const panel = whole ? whole + u * row_floats : packed;
+      for (int64_t v = u; v < end && !whole; ++v) {
         float* const row = packed + (v - u) * row_floats;
         pack(v, begin, vectors, row);
         std::fill(row + used * width, row + row_floats, 0.f);
@@ -264,7 +280,7 @@ void forward(const ConvShape& s, Columns columns, const float* x, const float* w
   const int64_t vectors = columns.end - columns.begin;
   // If the fp32 weights are exactly one panel wide, they already have the packed layout.
   const bool is_panel = kPerWord<T> == 1 && vectors <= kTileVectors && vectors * kVector == s.out_channels;
-  multiply<T>(gemm, columns, padded<T>(padding, x), y, pack, is_panel ? w : nullptr);
+  multiply<T>(gemm, columns, padded<T>(padding, x), y, pack, is_panel ? w : nullptr, {s.packed, w});
 }
 
 /// Describes one phase of the input gradient along one axis: the pixels origin + i * stride of x, for i < count, which
@@ -351,7 +367,8 @@ void input_grad(const ConvShape& s, Columns columns, float* x, const float* w, c
         pack_transposed<T>(w + tap * matrix, v.length, -s.stride * matrix, s.in_channels, s.out_channels, begin,
                            vectors, to);
       };
-      multiply<T>(gemm, columns, source, x + h.origin * row + v.origin * s.in_channels, pack);
+      multiply<T>(gemm, columns, source, x + h.origin * row + v.origin * s.in_channels, pack, nullptr,
+                  {s.packed, w, h.first_tap * s.kernel.width + v.first_tap, s.stride});
     }
 }
 

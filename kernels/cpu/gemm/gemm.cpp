@@ -1,4 +1,4 @@
-// GEMM and the fused dense-layer step. Dispatches to oneDNN's sgemm (fp32), its matmul (bf16) or agon's skinny GEMM.
+// GEMM and the fused dense-layer step. Dispatches to agon's skinny or blocked GEMM, or to oneDNN.
 #include <algorithm>
 #include <compare>
 #include <functional>
@@ -8,6 +8,7 @@
 #include "kernels/cpu/dnnl_plan.h"
 #include "kernels/cpu/epilogue.h"
 #include "kernels/cpu/gemm/amx.h"
+#include "kernels/cpu/gemm/blocked_gemm.h"
 #include "kernels/cpu/gemm/skinny_gemm.h"
 #include "kernels/cpu/operations.h"
 #include "kernels/cpu/slots.h"
@@ -15,6 +16,29 @@
 
 namespace agon::cpu {
 namespace {
+
+enum class GemmKernel { kSkinny, kBlocked, kDnnl };
+
+/// Returns the fastest kernel for a GEMM, or for the whole of which it computes chunks.
+GemmKernel choose_kernel(const ops::Gemm& op) {
+#if AGON_TILES
+  if (op.precision != Precision::kFp32 && has_native_bf16())
+    return is_skinny(op) ? GemmKernel::kSkinny : GemmKernel::kDnnl;
+  if (is_skinny(op)) {
+    // A weight gradient has the same bits with both of agon's kernels.
+    constexpr int64_t kMaxSkinnySums = AGON_TILES == 512 ? 128 : 8;
+    const bool has_long_sums = op.transpose_a && op.k > kMaxSkinnySums && op.n > 1;
+    return has_long_sums ? GemmKernel::kBlocked : GemmKernel::kSkinny;
+  }
+  // With AVX-512, oneDNN multiplies by small weights in place, which beats packing them in each call.
+  constexpr int64_t kMaxRows = 256, kMaxWeights = 1 << 19;
+  const bool is_small = !op.transpose_a && !op.transpose_b && op.m <= kMaxRows && op.k * op.n <= kMaxWeights;
+  const bool packs = op.b_lifetime != WeightLifetime::kConstant;
+  return AGON_TILES == 512 && is_small && packs ? GemmKernel::kDnnl : GemmKernel::kBlocked;
+#else
+  return is_skinny(op) ? GemmKernel::kSkinny : GemmKernel::kDnnl;
+#endif
+}
 
 /// Describes the part of C that one chunk computes: rows [row, row + m), columns [col, col + n).
 struct OutputBlock {
@@ -26,9 +50,11 @@ struct Partition {
   int64_t m, n, chunks = 1;
   bool by_rows = true;
 
-  Partition(const ops::Gemm& op) : m(op.m), n(op.n), by_rows(op.m > op.n) {
+  Partition(const ops::Gemm& op, GemmKernel kernel) : m(op.m), n(op.n), by_rows(op.m > op.n) {
+    // A weight gradient is bound by writing it, which is faster in whole rows.
+    by_rows |= kernel != GemmKernel::kDnnl && op.transpose_a && op.m >= op.k;
     if (!op.intra_op) return;
-    constexpr int64_t kMinWork = 1 << 19;  // multiply-adds per chunk
+    const int64_t kMinWork = kernel == GemmKernel::kDnnl ? 1 << 19 : 1 << 18;  // multiply-adds per chunk
     constexpr int64_t kMinSide = 32, kMaxChunks = 16;
     const int64_t side = by_rows ? m : n;
     chunks = std::clamp(std::min(side / kMinSide, m * n * op.k / kMinWork), int64_t{1}, kMaxChunks);
@@ -59,15 +85,18 @@ GemmArgs gemm_args(const ops::Gemm& op, const OutputBlock& block, int64_t replic
           .ldc = op.n};
 }
 
-void multiply_fp32(const GemmArgs& p) {
-#if AGON_TILES == 128
-  tile_gemm(p);
-#else
+void apply_epilogue(const GemmArgs& p, const ReplicaEpilogue& epilogue, int64_t first_column) {
+  for (int64_t i = 0; epilogue && i < p.m; ++i) epilogue.row(p.c + i * p.ldc, first_column, p.n);
+}
+
+void multiply_fp32(GemmKernel kernel, const GemmArgs& p, const ReplicaEpilogue& epilogue = {},
+                   int64_t first_column = 0) {
+  if (kernel == GemmKernel::kBlocked) return blocked_gemm(p, epilogue, first_column);
   const dnnl_status_t status = dnnl_sgemm(p.transpose_a ? 'T' : 'N', p.transpose_b ? 'T' : 'N', p.m, p.n, p.k, 1.f, p.a,
                                           p.lda, p.b, p.ldb, p.accumulate ? 1.f : 0.f, p.c, p.ldc);
   if (status != dnnl_success)
     fail(ErrorCode::kRun, "oneDNN sgemm failed for a [{}, {}] x [{}, {}] matrix product", p.m, p.k, p.k, p.n);
-#endif
+  apply_epilogue(p, epilogue, first_column);
 }
 
 struct Bf16Shape {
@@ -130,7 +159,7 @@ T* rounded(int slot, const float* from, int64_t rows, int64_t cols, int64_t ld, 
 }
 
 /// Computes a GEMM on operands that are rounded to bfloat16: with oneDNN's bf16 matmul or, if `plan` is null, in fp32.
-void multiply_bf16(GemmArgs p, const Bf16Matmul* plan) {
+void multiply_bf16(GemmKernel kernel, GemmArgs p, const Bf16Matmul* plan) {
   // Converts only the parts of the operands that this block of C needs.
   const int64_t a_rows = p.transpose_a ? p.k : p.m, a_cols = p.transpose_a ? p.m : p.k;
   const int64_t b_rows = p.transpose_b ? p.n : p.k, b_cols = p.transpose_b ? p.k : p.n;
@@ -145,7 +174,7 @@ void multiply_bf16(GemmArgs p, const Bf16Matmul* plan) {
   p.b = rounded<float>(kScratchB, p.b, b_rows, b_cols, p.ldb, round_to_bfloat16);
   p.lda = a_cols;
   p.ldb = b_cols;
-  multiply_fp32(p);
+  multiply_fp32(kernel, p);
 }
 
 /// Returns into how many chunks each replica's GEMM must be split to keep all threads busy: 1 if there are at least as
@@ -157,11 +186,15 @@ int64_t useful_chunks(const Stream& stream, int64_t replicas) {
 /// Chooses the partition and the kernel of a GEMM from its whole shape, so that all chunks use the same kernel.
 class GemmPlan {
  public:
-  GemmPlan(const Stream& stream, const ops::Gemm& op) : whole_(op), partition_(op), skinny_(is_skinny(op)) {
-    // Each chunk packs an operand again, so fewer chunks are faster. Only for the skinny GEMM may their number depend
+  GemmPlan(Stream& stream, const ops::Gemm& op) : whole_(op), kernel_(choose_kernel(op)), partition_(op, kernel_) {
+    constexpr int64_t kMaxRows = 1024;  // More rows make packing negligible, and a copy a waste of memory.
+    if (op.b_lifetime == WeightLifetime::kConstant && op.precision == Precision::kFp32 && op.m <= kMaxRows)
+      packed_ = &stream.packed_weights();
+    // Each chunk packs an operand again, so fewer chunks are faster. Only for agon's kernels may their number depend
     // on the thread count, because oneDNN's order of summation, and so its rounding, depends on the shape of the chunk.
-    if (skinny_) partition_.chunks = std::min(partition_.chunks, useful_chunks(stream, op.replicas));
-    if (op.precision != Precision::kBf16 || skinny_ || !has_native_bf16()) return;
+    if (kernel_ != GemmKernel::kDnnl)
+      partition_.chunks = std::min(partition_.chunks, useful_chunks(stream, op.replicas));
+    if (op.precision != Precision::kBf16 || kernel_ != GemmKernel::kDnnl || !has_native_bf16()) return;
     // Native bf16 needs a oneDNN primitive for the shape of each chunk.
     for (int64_t chunk = 0; chunk < partition_.chunks; ++chunk) {
       const OutputBlock block = partition_.block(chunk);
@@ -171,21 +204,24 @@ class GemmPlan {
     }
   }
   const Partition& partition() const { return partition_; }
-  bool skinny() const { return skinny_; }
 
-  void run(int64_t chunk, const GemmArgs& gemm) const {
-    if (skinny_)
+  void run(int64_t chunk, GemmArgs gemm, const ReplicaEpilogue& epilogue = {}) const {
+    const int64_t first_column = partition_.block(chunk).col;
+    gemm.packed = packed_;
+    if (kernel_ == GemmKernel::kSkinny)
       skinny_gemm(whole_, gemm);
     else if (whole_.precision == Precision::kFp32)
-      multiply_fp32(gemm);
+      return multiply_fp32(kernel_, gemm, epilogue, first_column);
     else
-      multiply_bf16(gemm, plans_.empty() ? nullptr : plans_[chunk].get());
+      multiply_bf16(kernel_, gemm, plans_.empty() ? nullptr : plans_[chunk].get());
+    apply_epilogue(gemm, epilogue, first_column);
   }
 
  private:
   ops::Gemm whole_;
+  GemmKernel kernel_;
   Partition partition_;
-  bool skinny_;
+  PackedWeights* packed_ = nullptr;
   std::vector<std::shared_ptr<const Bf16Matmul>> plans_;
 };
 
@@ -194,11 +230,7 @@ class GemmPlan {
 void enqueue(Stream& stream, const ops::Gemm& op) {
   const GemmPlan plan(stream, op);
   stream.add({op.replicas, plan.partition().chunks, /*cross_replica=*/false, [=](int64_t r, int64_t chunk) {
-                const OutputBlock block = plan.partition().block(chunk);
-                const GemmArgs gemm = gemm_args(op, block, r);
-                plan.run(chunk, gemm);
-                if (const ReplicaEpilogue epilogue{op.epilogue, op.c, r})
-                  for (int64_t i = 0; i < block.m; ++i) epilogue.row(gemm.c + i * gemm.ldc, block.col, block.n);
+                plan.run(chunk, gemm_args(op, plan.partition().block(chunk), r), {op.epilogue, op.c, r});
               }});
 }
 
@@ -242,7 +274,7 @@ void enqueue(Stream& stream, const ops::DenseStep& op) {
   const GemmPlan plan(stream, gradient);
   // The skinny GEMM updates the weights while it computes their gradient. Any other kernel writes a block of the
   // gradient to scratch memory first.
-  const bool is_fused = op.precision == Precision::kFp32 && plan.skinny();
+  const bool is_fused = op.precision == Precision::kFp32 && is_skinny(gradient);
   Partition partition = plan.partition();
   if (is_fused && op.intra_op) {  // whole rows are contiguous; the result is independent of the partition
     constexpr int64_t kMinWeights = 1 << 15, kMaxChunks = 16;

@@ -11,6 +11,7 @@
 #include "kernels/cpu/conv/panels.h"
 #include "kernels/cpu/conv/tile_conv.h"
 #include "kernels/cpu/gemm/amx.h"
+#include "kernels/cpu/gemm/prefetcher.h"
 #include "kernels/cpu/slots.h"
 #include "kernels/cpu/stream.h"
 
@@ -62,34 +63,6 @@ void panel_tile(Factor factor, const float* panel, int64_t count, float* to, int
 
 struct NoBackground {
   void advance() {}
-};
-
-/// Prefetches a block of a matrix into the L2 cache, in memory order.
-class Prefetcher {
- public:
-  /// Spreads the block over about `calls` calls of advance(), each of which prefetches at most one row.
-  Prefetcher(const float* first, int64_t rows, int64_t columns, int64_t ld, int64_t calls)
-      : next_(first),
-        end_(first + columns),
-        rows_(rows),
-        columns_(columns),
-        ld_(ld),
-        lines_(parts(rows * parts(columns, kLine), calls)) {}
-
-  /// Prefetches the next lines. Always inlined, because GCC removes calls to functions that only prefetch.
-  [[gnu::always_inline]] void advance() {
-    if (rows_ <= 0) return;
-    for (int64_t i = 0; i < lines_; ++i, next_ += kLine) prefetch_to_l2(next_);
-    if (next_ >= end_) {
-      end_ += ld_;
-      next_ = end_ - columns_;
-      --rows_;
-    }
-  }
-
- private:
-  const float *next_, *end_;  // within the current row
-  int64_t rows_, columns_, ld_, lines_;
 };
 
 /// Returns true if gemm_batch_in_lanes() applies: the batch fills two to four AVX-512 vectors and c is overwritten.
@@ -196,6 +169,35 @@ void forward(const GemmArgs& p) {
   });
 }
 
+/// Computes the forward pass c = a b for a batch of one tile, which memory limits. It reads a few rows of b at a time,
+/// from end to end, while c stays in the cache.
+template <int M>
+void forward_by_rows(const GemmArgs& p) {
+  constexpr int kDepth = 8, kVectors = M <= 2 ? 4 : kTileWidth;
+  for (int64_t begin = 0; begin < p.k; begin += kDepth) {
+    const int64_t depth = std::min<int64_t>(kDepth, p.k - begin);
+    const auto add_rows = [&]<int N>(int64_t j, Lanes last) __attribute__((always_inline)) {
+      Vector sum[M][N];
+      float* row[M];
+      AGON_UNROLL for (unsigned i = 0; i < M; ++i) row[i] = p.c + i * p.ldc + j;
+      start(sum, row, p.accumulate || begin > 0, last);
+      const float *a = p.a + begin, *b = p.b + begin * p.ldb + j;
+      for (int64_t t = 0; t < depth; ++t, b += p.ldb) {
+        Vector weights[N];
+        AGON_UNROLL for (unsigned v = 0; v < N; ++v) {
+          weights[v] = v + 1 < N ? load(b + v * kVector) : load(last, b + v * kVector);
+        }
+        add_outer<float>(sum, weights, [&](int i) { return splat(a[i * p.lda + t]); });
+      }
+      store(sum, row, last);
+    };
+    int64_t j = 0;
+    for (; j + kVectors * kVector <= p.n; j += kVectors * kVector)
+      add_rows.template operator()<kVectors>(j, lanes(kVector));
+    for (; j < p.n; j += kVector) add_rows.template operator()<1>(j, lanes(p.n - j));
+  }
+}
+
 /// Computes the weight gradient a^T b as sums of outer products, one block of rows at a time.
 class OuterProducts {
  public:
@@ -246,27 +248,6 @@ void weight_grad(const GemmArgs& p) {
     Prefetcher next(block + kBlockRows * p.ldc, products.rows(first + kBlockRows), p.n, p.ldc, products.calls(first));
     products.sum(first, block, next);
   }
-}
-
-/// Computes c = a b or a^T b where c is a single column, which would fill only one lane of a vector. Sums in the same
-/// order as the tiled kernels.
-void single_column(const GemmArgs& p) {
-  if (!p.accumulate) std::fill_n(p.c, p.m, 0.f);
-  if (p.transpose_a) {
-    for (int64_t t = 0; t < p.k; ++t) {
-      const float factor = p.b[t];
-      for (int64_t i = 0; i < p.m; ++i) p.c[i] = std::fma(p.a[t * p.lda + i], factor, p.c[i]);
-    }
-    return;
-  }
-  each_tile(p.m, [&]<int M>(int64_t i) {
-    float sum[M];
-    std::copy_n(p.c + i, M, sum);
-    for (int64_t t = 0; t < p.k; ++t) {
-      AGON_UNROLL for (unsigned l = 0; l < M; ++l) sum[l] = std::fma(p.a[(i + l) * p.lda + t], p.b[t], sum[l]);
-    }
-    std::copy_n(sum, M, p.c + i);
-  });
 }
 
 /// Loads the first `count` elements as a vector of words, padded with zeros.
@@ -360,6 +341,46 @@ void input_grad(const GemmArgs& p) {
   });
 }
 
+/// Computes to[i] (+)= the dot product of `vector` [k] with row i of a matrix [rows, k]. Reads four whole rows at a
+/// time.
+void matrix_times_vector(const float* matrix, int64_t ld, int64_t rows, int64_t k, const float* vector, float* to,
+                         bool accumulate) {
+  for (int64_t first = 0; first < rows; first += 4) {
+    const int64_t count = std::min<int64_t>(4, rows - first);
+    const float* row[4];
+    Vector even[4], odd[4];  // two sums hide the latency of the FMAs
+    AGON_UNROLL for (unsigned i = 0; i < 4; ++i) {
+      row[i] = matrix + (first + std::min<int64_t>(i, count - 1)) * ld;
+      even[i] = odd[i] = zero();
+    }
+    const auto add = [&](Vector(&sums)[4], int64_t at, Lanes some) __attribute__((always_inline)) {
+      const Vector factor = load(some, vector + at);
+      AGON_UNROLL for (unsigned i = 0; i < 4; ++i) sums[i] = fmadd(load(some, row[i] + at), factor, sums[i]);
+    };
+    int64_t at = 0;
+    for (; at + 2 * kVector <= k; at += 2 * kVector) {
+      add(even, at, lanes(kVector));
+      add(odd, at + kVector, lanes(kVector));
+    }
+    for (; at < k; at += kVector) add(even, at, lanes(k - at));
+    AGON_UNROLL for (unsigned i = 0; i < 4; ++i) even[i] = plus(even[i], odd[i]);
+    const Four sums = sums_of(even);
+    for (int64_t i = 0; i < count; ++i) to[first + i] = accumulate ? to[first + i] + sums[i] : sums[i];
+  }
+}
+
+/// Computes c = a b or a^T b where c is a single column, which would fill only one lane of a vector.
+void single_column(const GemmArgs& p) {
+  if (!p.transpose_a) return matrix_times_vector(p.a, p.lda, p.m, p.k, p.b, p.c, p.accumulate);
+  forward_by_rows<1>({1, p.m, p.k, false, false, p.accumulate, p.b, p.a, p.c, p.k, p.lda, p.m});  // c^T = b^T a
+}
+
+/// Computes the input gradient c = a b^T for k = 1, as the forward pass of one sample at a time.
+void outer_product(const GemmArgs& p) {
+  for (int64_t i = 0; i < p.m; ++i)
+    forward_by_rows<1>({1, p.n, 1, false, false, p.accumulate, p.a + i * p.lda, p.b, p.c + i * p.ldc, 1, p.n, p.ldc});
+}
+
 /// Computes any of the three passes in bf16 on AMX tiles, as a convolution of one-pixel images.
 void gemm_as_convolution(const GemmArgs& p) {
   using Direction = ops::Convolution::Direction;
@@ -381,42 +402,24 @@ void gemm_as_convolution(const GemmArgs& p) {
 }  // namespace
 #endif
 
-#if AGON_TILES == 128
-void tile_gemm(GemmArgs p) {
-  if (p.m == 0 || p.n == 0) return;
-  if (p.k == 0) {
-    for (int64_t i = 0; i < p.m && !p.accumulate; ++i) std::fill_n(p.c + i * p.ldc, p.n, 0.f);
-    return;
-  }
-  if (!p.transpose_b) return p.transpose_a ? weight_grad(p) : forward(p);
-  // No kernel takes two transposed operands, so transpose a into scratch memory.
-  if (p.transpose_a) {
-    float* const rows = scratch(kScratchE, p.m * p.k);
-    transpose<float>(p.a, p.k, p.m, p.lda, rows, p.k);
-    p.a = rows;
-    p.lda = p.k;
-  }
-  input_grad<float>(p);
-}
-#endif
-
 bool is_skinny([[maybe_unused]] const ops::Gemm& op) {
 #if AGON_TILES
-  constexpr int64_t kMaxRows = 64;          // larger batches amortize packing the weights
-  constexpr int64_t kMaxForwardRows = 512;  // limit for the forward pass without AVX-512
-  constexpr int64_t kMaxTinyRows = 8;       // limit for the forward pass with AVX-512
-  constexpr int64_t kMaxSums = 256;         // longer sums of outer products amortize packing the operands
-  constexpr int64_t kMinSum = 64;           // shorter dot products do not amortize the horizontal sums
-  constexpr int64_t kMaxCached = 1 << 20;   // with more weights, oneDNN's packing is memory-bound
+  constexpr int64_t kMaxRows = AGON_TILES == 256 ? 24 : 64;  // larger batches amortize packing the weights
+  constexpr int64_t kMaxForwardRows = 128;                   // limit for the forward pass without AVX-512
+  constexpr int64_t kMaxTinyRows = 8;                        // limit for the forward pass with AVX-512
+  constexpr int64_t kMaxSums = 256;        // longer sums of outer products amortize packing the operands
+  constexpr int64_t kMinSum = 64;          // shorter dot products do not amortize the horizontal sums
+  constexpr int64_t kMaxCached = 1 << 20;  // with more weights, oneDNN's packing is memory-bound
   const bool fp32 = op.precision == Precision::kFp32;
   if (op.k == 0 || op.n == 0) return false;
   // bf16 on AMX runs as a convolution, which needs whole matrices and overwrites its output.
   if (!fp32 && has_amx()) return !op.intra_op && !op.accumulate && !(op.transpose_a && op.transpose_b);
+  if (fp32 && !op.transpose_a && (op.transpose_b ? op.k : op.n) == 1) return true;  // a layer with one output
   // A transposed b is an input gradient, and a transposed a is a weight gradient.
   if (op.transpose_b) return !op.transpose_a && op.m <= kMaxRows && op.k >= kMinSum && (fp32 || has_fast_bf16());
   if (op.transpose_a) return fp32 && op.k <= kMaxSums;
   // The rest is the forward pass. With AVX-512, oneDNN is as fast, except for large weights or tiny batches.
-  if (fills_lanes(op) && op.k * op.n > kMaxCached) return true;
+  if (fills_lanes(op) && op.m <= 2 * kVector && op.k * op.n > kMaxCached) return true;
   if (AGON_TILES == 512 && fp32 && op.m <= kMaxTinyRows) return true;
   // A narrower matrix would be packed entirely.
   return AGON_TILES < 512 && fp32 && op.m <= kMaxForwardRows && op.n >= kTileWidth * kVector;
@@ -458,7 +461,11 @@ void skinny_gemm([[maybe_unused]] const ops::Gemm& whole, [[maybe_unused]] const
   if (whole.precision == Precision::kBf16 && has_amx()) return gemm_as_convolution(p);
   if (whole.n == 1 && !p.transpose_b) return single_column(p);
   if (p.transpose_a) return weight_grad(p);
+  if (p.transpose_b && p.k == 1) return outer_product(p);
+  if (p.transpose_b && whole.m == 1 && whole.precision == Precision::kFp32)
+    return matrix_times_vector(p.b, p.ldb, p.n, p.k, p.a, p.c, p.accumulate);
   if (fills_lanes(whole)) return p.transpose_b ? gemm_batch_in_lanes<true>(p) : gemm_batch_in_lanes<false>(p);
+  if (!p.transpose_b && p.m <= kTileRows) return with_width<kTileRows>(p.m, [&]<int M>() { forward_by_rows<M>(p); });
   if (!p.transpose_b) return forward(p);
 #if defined(__AVX512BF16__)
   if (whole.precision == Precision::kBf16) return input_grad<Bfloat16>(p);
