@@ -38,3 +38,6 @@ add_executable(agon_bench
                bench/shapes.cpp)
 set_target_properties(agon_bench PROPERTIES OUTPUT_NAME agon-bench UNITY_BUILD ${AGON_UNITY} UNITY_BUILD_BATCH_SIZE 0)
 target_link_libraries(agon_bench PRIVATE agon agon_cpu benchmark::benchmark CLI11::CLI11 JPEG::JPEG)
+
+add_executable(time-inference EXCLUDE_FROM_ALL experiments/time_inference.cpp)  # for tools/reproduce product
+target_link_libraries(time-inference PRIVATE agon_engine)

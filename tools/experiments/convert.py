@@ -41,23 +41,15 @@ with multiprocessing.get_context("fork").Pool(len(os.sched_getaffinity(0))) as p
 
 
 def write_photographs(folder, height, width, count):
-    """Writes noise with detail at all scales, which takes as many bytes as a photograph.
-
-    Each file has its own noise, because copies would measure the search for near duplicates and not the conversion.
-    """
+    """Writes files that each have their own noise, because copies would measure the search for near duplicates and not the conversion."""
     import numpy as np
     from PIL import Image
+
+    from .peers import photograph
     random = np.random.default_rng(0)
-
-    def noise(step):
-        """Returns values around zero, of shape [height, width, 3], that vary over distances of `step` pixels."""
-        coarse = random.integers(0, 256, (height // step + 2, width // step + 2, 3), np.uint8)
-        return np.asarray(Image.fromarray(coarse).resize((width, height), Image.BICUBIC), np.float32) - 128
-
     folder.mkdir()
     for i in range(count):
-        pixels = 128 + 0.7 * noise(64) + 0.3 * noise(16) + 0.2 * noise(4) + 0.1 * noise(1)
-        Image.fromarray(pixels.clip(0, 255).astype(np.uint8)).save(folder / f"{i}.jpg", quality=85)
+        Image.fromarray(photograph(random, height, width)).save(folder / f"{i}.jpg", quality=85)
     return folder
 
 
