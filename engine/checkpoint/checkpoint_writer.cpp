@@ -37,12 +37,13 @@ void stream_floats(const World& world, const float* from, int64_t count, const s
   for (int64_t begin = 0; begin < count; begin += kChunk) {
     const auto n = static_cast<size_t>(std::min(kChunk, count - begin));
     world.device().download(chunk.data(), from + begin, n * sizeof(float));
-    for (size_t i = 0; i < n; ++i)
-      if (!std::isfinite(chunk[i]))
-        throw Diverged(
-            "training diverged: a value in {} is NaN or infinite at iteration {}; no checkpoint "
-            "was written, and earlier ones are intact",
-            what, world.iteration());
+    int is_invalid = 0;  // A loop without an early exit vectorizes.
+    for (size_t i = 0; i < n; ++i) is_invalid |= std::isfinite(chunk[i]) ? 0 : 1;
+    if (is_invalid)
+      throw Diverged(
+          "training diverged: a value in {} is NaN or infinite at iteration {}; no checkpoint "
+          "was written, and earlier ones are intact",
+          what, world.iteration());
     sink(chunk.data(), n * sizeof(float));
   }
 }

@@ -56,7 +56,7 @@ class Communicator {
   };
   /// Performs all sends and receives concurrently and blocks until they complete. Messages between two ranks match in
   /// list order. Throws ProcessFailure if a rank has failed since the last reconfigure(), RootFailure if rank 0 has
-  /// failed, and Evicted if this rank was removed from the run.
+  /// failed, and Evicted if this rank was removed from the run. The memory of `in` may then hold anything.
   virtual void exchange(std::span<const Outgoing> out, std::span<const Incoming> in) = 0;
 
   /// Returns the maximum of `value` over all ranks (all-reduce). Collective.

@@ -25,7 +25,7 @@ from typing import NamedTuple
 
 from .common import AGON, ROOT, fail, install_pytorch, interpreter, json_of, log, number, output_of, row, set_up, table
 
-PEERS = ROOT / "tools/experiments/peers.py"
+PEERS = ("-P", ROOT / "tools/experiments/peers.py")  # The names of its neighbors would hide packages.
 PACKAGES = ("jax", "onnx", "onnxruntime", "onnxscript", "pillow", "safetensors", "timm", "transformers")
 QUIET = ("--device", "cpu", "--quiet", "--set", "run.evaluate_every=0", "run.sample_every=0")
 
@@ -91,7 +91,7 @@ def reported(*command: object, seconds: Callable[[dict], float] = lambda result:
 
 
 def peer(*arguments: object) -> Side:
-    return reported(interpreter.PYTORCH, PEERS, *arguments)
+    return reported(interpreter.PYTORCH, *PEERS, *arguments)
 
 
 class Jobs:
@@ -105,7 +105,7 @@ class Jobs:
         """Returns the input `name`, which a function of peers.py writes."""
         path = self.folder / name
         if not path.exists():
-            output_of(interpreter.PYTORCH, PEERS, maker, path, *arguments)
+            output_of(interpreter.PYTORCH, *PEERS, maker, path, *arguments)
         return path
 
     def images(self, count: int, side: int, channels: int = 3, classes: int = 0, seed: int = 0) -> pathlib.Path:
@@ -170,7 +170,7 @@ class Jobs:
     def inference_python(self, factor: int) -> Job:
         count = self.shapes.batch * factor
         return Job(f"a call for {count} x {self.shapes.side} pixels",
-                   reported(ROOT / "build/references/bin/python", PEERS, "infer_in_agon", self.generator, count),
+                   reported(ROOT / "build/references/bin/python", *PEERS, "infer_in_agon", self.generator, count),
                    {"ONNX Runtime, NumPy": peer("infer", self.generator / "generator.onnx", count, "bytes")})
 
     def eval(self, factor: int) -> Job:
@@ -185,7 +185,7 @@ class Jobs:
     def audit(self, factor: int) -> Job:
         count = self.shapes.samples * factor
         fake, real = (self.images(count, self.shapes.side, classes=10, seed=seed) for seed in (1, 2))
-        return Job(f"2 x {count:,} images, 50 steps", whole(AGON, "audit", fake, "--data", real, "--samples", count, "--steps", 50, "--extractor", "none",
+        return Job(f"2 x {count:,} images, 50 steps", whole(AGON, "audit", fake, "--data", real, "--steps", 50, "--extractor", "none",
                                                             "--device", "cpu", "--out", self.out / "audit.html"), {})
 
     def conversion(self, count: int, suffix: str) -> Job:
@@ -206,11 +206,11 @@ class Jobs:
                    {"Pillow": peer("preview", folder, self.out / "grid.png", self.shapes.side)})
 
     def report(self, factor: int) -> Job:
-        first = self.trained("run-0", *self.paper("md-gan-mnist-mlp-narrow", 2, 10), "run.sample_every=100", "--iterations", 1000)
+        first = self.trained("run-0", *self.paper("md-gan-mnist-mlp", 1, 10), "run.sample_every=50", "--iterations", 500)
         runs = [self.folder / f"run-{i}" for i in range(10 * factor)]
         for run in runs:
             if not run.exists():
-                shutil.copytree(first, run)
+                shutil.copytree(first, run, copy_function=os.link)
         return Job(f"{len(runs)} runs", whole(AGON, "report", *runs, "--out", self.out / "report.html"), {})
 
     def checkpoint(self, factor: int) -> Job:
@@ -293,7 +293,7 @@ def run(options: argparse.Namespace) -> None:
         fail("could not build agon")
     os.environ.update(CUDA_VISIBLE_DEVICES="", JAX_PLATFORMS="cpu", PYTHONPATH=str(ROOT / "build/python"))
     processor = next(line.split(None, 1)[1] for line in output_of(AGON, "info").splitlines() if line.startswith("  cpu "))
-    versions = ", ".join(f"{name} {version}" for name, version in json_of(interpreter.PYTORCH, PEERS, "versions").items())
+    versions = ", ".join(f"{name} {version}" for name, version in json_of(interpreter.PYTORCH, *PEERS, "versions").items())
     print(f"{processor}; medians of {options.rounds} rounds; {versions}\n")
     print(*table(["Work", "Input", "agon", "MB", "Fastest peer", "Its time", "Its MB", "Speedup"]), sep="\n")
     with tempfile.TemporaryDirectory() as folder:

@@ -21,8 +21,7 @@ namespace agon {
 namespace {
 
 constexpr size_t kMaxBytes = size_t{1} << 30;  // per MPI message, because counts are ints
-constexpr size_t kSpinPolls = 2'000;
-constexpr int kTags = 32767;  // the minimum MPI_TAG_UB that the standard guarantees
+constexpr int kTags = 32767;                   // the minimum MPI_TAG_UB that the standard guarantees
 
 void check_mpi(int code, const char* what) {
   if (code == MPI_SUCCESS) return;
@@ -32,10 +31,20 @@ void check_mpi(int code, const char* what) {
   fail(ErrorCode::kRun, "MPI could not {}: {}", what, std::string(text, static_cast<size_t>(length)));
 }
 
+/// Returns for how many polls to spin: about as long as copying the messages takes.
+size_t spin_polls(std::span<const Communicator::Outgoing> out, std::span<const Communicator::Incoming> in) {
+  constexpr size_t kMinPolls = 2'000;
+  constexpr size_t kBytesPerPoll = 256;
+  size_t bytes = 0;
+  for (const auto& message : out) bytes += message.bytes;
+  for (const auto& message : in) bytes += message.bytes;
+  return kMinPolls + bytes / kBytesPerPoll;
+}
+
 /// Waits after poll number `polls`. Spins at first, and then sleeps: the peer may be running on the same core.
-void back_off(size_t polls, size_t spin_polls) {
+void back_off(size_t polls, size_t spins) {
   constexpr size_t kYieldEvery = 64;
-  if (polls > spin_polls)
+  if (polls > spins)
     std::this_thread::sleep_for(std::chrono::microseconds(20));
   else if (polls % kYieldEvery == 0)
     std::this_thread::yield();
@@ -63,6 +72,7 @@ class MpiCommunicator final : public Communicator, public PlainCollectives {
     MPI_Comm_set_errhandler(comm_, MPI_ERRORS_RETURN);
     MPI_Comm_rank(comm_, &rank_);
     MPI_Comm_size(comm_, &size_);
+    if (control_) staged_.connect(comm_);
     barrier();  // all ranks have now left MPI's collectives; only point-to-point calls follow
   }
 
@@ -131,10 +141,9 @@ class MpiCommunicator final : public Communicator, public PlainCollectives {
  private:
   /// Exchanges the messages between the caller's buffers. A large one goes in chunks, whose order MPI preserves.
   void exchange_directly(std::span<const Outgoing> out, std::span<const Incoming> in, int tag) {
+    const size_t spins = spin_polls(out, in);
     std::vector<MPI_Request> requests;
-    size_t total = 0;
     const auto start = [&](auto call, auto* data, size_t bytes, int rank) {
-      total += bytes;
       for (size_t begin = 0; begin < bytes; begin += kMaxBytes)
         check_mpi(call(data + begin, static_cast<int>(std::min(kMaxBytes, bytes - begin)), MPI_BYTE, rank, tag, comm_,
                        &requests.emplace_back(MPI_REQUEST_NULL)),
@@ -143,20 +152,20 @@ class MpiCommunicator final : public Communicator, public PlainCollectives {
     for (const Incoming& message : in) start(MPI_Irecv, static_cast<char*>(message.data), message.bytes, message.from);
     for (const Outgoing& message : out)
       start(MPI_Isend, static_cast<const char*>(message.data), message.bytes, message.to);
-    constexpr size_t kBytesPerPoll = 256;  // Spin for about as long as the copies take.
     for (size_t polls = 1;; ++polls) {
       int done = 0;
       check_mpi(MPI_Testall(static_cast<int>(requests.size()), requests.data(), &done, MPI_STATUSES_IGNORE),
                 "exchange messages");
       if (done) return;
-      back_off(polls, kSpinPolls + total / kBytesPerPoll);
+      back_off(polls, spins);
     }
   }
 
   /// Exchanges the messages by way of staged_, until they are complete or a rank fails. An MPI error suggests a
   /// failure, which `control_` then confirms.
   void exchange_staged(std::span<const Outgoing> out, std::span<const Incoming> in, int tag) {
-    staged_.begin(out, in, tag, comm_);
+    const size_t spins = spin_polls(out, in);
+    staged_.begin(out, in, tag);
     try {
       for (size_t idle_polls = 0;;) {
         const size_t before = staged_.progress();
@@ -165,7 +174,7 @@ class MpiCommunicator final : public Communicator, public PlainCollectives {
         check_mpi(code, "exchange messages");
         if (staged_.is_done()) return;
         idle_polls = staged_.progress() == before ? idle_polls + 1 : 0;
-        if (idle_polls > 0) back_off(idle_polls, kSpinPolls);
+        if (idle_polls > 0) back_off(idle_polls, spins);
       }
     } catch (const Error&) {
       staged_.abandon();

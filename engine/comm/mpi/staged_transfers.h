@@ -12,16 +12,19 @@
 #include <vector>
 
 #include "engine/comm/communicator.h"
+#include "engine/comm/mpi/neighbor_memory.h"
 
 namespace agon {
 
 /// Moves messages in pieces through small buffers of its own. The pieces stay in the cache, and the sender copies one
-/// while the receiver reads another.
+/// while the receiver reads another. Within a machine, a large message is instead one piece that holds its address: the
+/// receiver fetches it from there, and sends a receipt.
 class StagedTransfers {
  public:
+  /// Prepares for transfers within `comm`. Collective.
+  void connect(MPI_Comm comm);
   /// Prepares the messages of one Communicator::exchange(). The earlier ones must be complete or abandoned.
-  void begin(std::span<const Communicator::Outgoing> out, std::span<const Communicator::Incoming> in, int tag,
-             MPI_Comm comm);
+  void begin(std::span<const Communicator::Outgoing> out, std::span<const Communicator::Incoming> in, int tag);
   /// Starts and completes as many pieces as it can without waiting. Returns MPI's first error, or MPI_SUCCESS.
   int advance();
   /// Returns how many pieces have been completed so far.
@@ -49,6 +52,7 @@ class StagedTransfers {
     char* staged;  ///< what MPI sees
     size_t bytes;
     size_t ring_end;  ///< Stream::taken after it
+    bool is_fetched;  ///< `staged` holds a NeighborMemory::Offer for the `bytes`
   };
   /// Holds the messages to or from one rank, whose order MPI preserves.
   struct Stream {
@@ -63,10 +67,16 @@ class StagedTransfers {
 
   /// Returns memory for the next piece of `stream`, or null if its ring is full.
   static char* take(Stream& stream, size_t bytes);
+  bool is_fetched(size_t bytes, int rank, bool sends) const;
   int start_pieces(Stream& stream, int rank, bool sends);
-  int complete_pieces(Stream& stream, bool sends);
+  /// Makes the calls of MPI for the last piece of `stream`.
+  int post(Stream& stream, int rank, bool sends);
+  int complete_pieces(Stream& stream, int rank, bool sends);
 
   MPI_Comm comm_ = MPI_COMM_NULL;
+  MPI_Comm receipts_ = MPI_COMM_NULL;
+  NeighborMemory neighbors_;
+  std::vector<MPI_Request> notices_;  // the offers and receipts that are being sent
   int tag_ = 0;
   size_t progress_ = 0;
   std::map<std::pair<bool, int>, Stream> streams_;  // by whether it sends, and by rank

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <cmath>
+#include <utility>
 
 #include "engine/nn/graph/node.h"
 
@@ -12,23 +13,35 @@ std::vector<int64_t> shape_in_file(const Parameter& p) {
   return p.flat ? std::vector<int64_t>{p.size()} : torch_shape(p);
 }
 
-/// Calls visit(offset in PyTorch's tensor, offset in the arena) for each element, in PyTorch's order.
+/// Calls visit(offset in PyTorch's tensor, offset in the arena) for each element. It takes one cache line of the
+/// arena's last axis at a time through the other axes in PyTorch's order, so that both sides use whole lines.
 template <class Visit>
 void each_element(const Parameter& p, Visit visit) {
+  constexpr int64_t kLine = 16;  // floats
   const size_t rank = p.dims.size();
+  if (rank == 0) return visit(0, 0);
+  std::vector<int64_t> shape = torch_shape(p);
   std::vector<int64_t> arena_stride(rank, 1);
-  for (size_t d = rank; d-- > 1;) arena_stride[d - 1] = arena_stride[d] * p.dims[d];
-  const std::vector<int64_t> shape = torch_shape(p);
+  std::vector<int64_t> torch_stride(rank, 1);
+  for (size_t d = rank; d-- > 1;) {
+    arena_stride[d - 1] = arena_stride[d] * p.dims[d];
+    torch_stride[d - 1] = torch_stride[d] * shape[d];
+  }
+  const size_t last = std::ranges::max_element(p.to_torch) - p.to_torch.begin();  // the arena's, in PyTorch's order
+  const int64_t length = std::exchange(shape[last], 1);
   std::vector<int64_t> index(rank, 0);
-  int64_t arena = 0;
-  for (int64_t position = 0, size = p.size(); position < size; ++position) {
-    visit(static_cast<size_t>(position), static_cast<size_t>(arena));
-    for (size_t d = rank; d-- > 0;) {  // increment the row-major index
-      const int64_t stride = arena_stride[p.to_torch[d]];
-      arena += stride;
-      if (++index[d] < shape[d]) break;
-      arena -= stride * shape[d];
-      index[d] = 0;
+  for (int64_t first = 0; first < length; first += kLine) {
+    const int64_t count = std::min(kLine, length - first);
+    int64_t torch = first * torch_stride[last];
+    int64_t arena = first;
+    for (int64_t lines = p.size() / length; lines > 0; --lines) {
+      for (int64_t i = 0; i < count; ++i) visit(torch + i * torch_stride[last], arena + i);
+      for (size_t d = rank; d-- > 0;) {  // increment the row-major index
+        const int64_t step = ++index[d] < shape[d] ? 1 : 1 - std::exchange(index[d], 0);
+        torch += step * torch_stride[d];
+        arena += step * arena_stride[p.to_torch[d]];
+        if (step > 0) break;
+      }
     }
   }
 }
