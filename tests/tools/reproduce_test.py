@@ -335,6 +335,23 @@ def test_ranking(folder):
     assert "utility" not in images and images["weights_hash"] != final["weights_hash"], images  # Without the masks' channel.
 
 
+def test_product(folder):
+    """The fastest peer of the first round is compared in turn, and a command's own memory is reported."""
+    from experiments import product
+    calls = []
+
+    def side(name, *seconds):
+        times = iter(seconds)
+        return lambda: calls.append(name) or product.Cost(next(times), 10 * len(name))
+
+    job = product.Job("work", side("agon", 1, 2, 4), {"slow": side("slow", 9), "quick": side("quick", 3, 4, 20)})
+    out = pathlib.Path(folder, "out")
+    assert product.compare(job, out, rounds=3) == ["work", "2 s", "40", "quick", "4 s", "50", "3"]
+    assert calls == ["agon", "slow", "quick", "agon", "quick", "agon", "quick"], calls
+    cost = product.reported(sys.executable, "-c", "x = b'x' * 600_000_000; print('{\"seconds\": 7}')")()
+    assert cost.seconds == 7 and 570 < cost.megabytes < 700, cost
+
+
 def test_photographs_differ(folder):
     """The conversion benchmark's files are no near duplicates, whose search would dominate the time."""
     from experiments import convert
@@ -367,6 +384,7 @@ def main():
         test_handwritten_text_is_kept(folder)
         test_commits(folder)
         test_kernels()
+        test_product(folder)
         test_baseline(folder)
         test_runs(folder)
         if interpreter.with_modules("torch", "PIL") == os.path.abspath(sys.executable):

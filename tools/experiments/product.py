@@ -68,7 +68,7 @@ def run_measured(*command: object) -> tuple[Cost, str]:
         start = time.perf_counter()
         process = subprocess.Popen(list(map(str, command)), stdout=out, stderr=errors)
         _, status, usage = os.wait4(process.pid, 0)
-        cost = Cost(time.perf_counter() - start, usage.ru_maxrss / 1000)
+        cost = Cost(time.perf_counter() - start, usage.ru_maxrss * 1024 / 1e6)
         process.returncode = os.waitstatus_to_exitcode(status)
         out.seek(0)
         errors.seek(0)
