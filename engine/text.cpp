@@ -32,9 +32,11 @@ int64_t edit_distance(std::string_view a, std::string_view b) {
 }
 
 std::string nearest(std::string_view name, const std::vector<std::string>& candidates) {
-  const auto best = std::min_element(candidates.begin(), candidates.end(), [&](const auto& a, const auto& b) {
-    return edit_distance(name, a) < edit_distance(name, b);
-  });
+  const auto distance = [&](const std::string& other) {
+    return edit_distance(ascii_lower(std::string(name)), ascii_lower(other));
+  };
+  const auto best = std::min_element(candidates.begin(), candidates.end(),
+                                     [&](const auto& a, const auto& b) { return distance(a) < distance(b); });
   return best == candidates.end() ? std::string() : *best;
 }
 

@@ -46,8 +46,12 @@ Settings complete_settings(Settings settings, const DataShape& data, Communicato
 }
 
 Settings auto_config(Settings settings, const DataShape& data) {
+  return auto_config_for_gpu(std::move(settings), data, {});
+}
+
+Settings auto_config_for_gpu(Settings settings, const DataShape& data, const DeviceProperties& gpu) {
   set_site_workers(settings, data);
-  return needs_auto_config(settings) ? auto_rules_or_fail().auto_config(settings, data) : settings;
+  return needs_auto_config(settings) ? auto_rules_or_fail().auto_config(settings, data, gpu) : settings;
 }
 
 Settings convert_minutes(Settings settings, const DataShape& data) {

@@ -9,6 +9,7 @@
 #include "algorithms/core/data_shape.h"
 #include "engine/comm/communicator.h"
 #include "engine/config/settings.h"
+#include "kernels/device.h"
 
 namespace agon {
 
@@ -31,6 +32,8 @@ bool is_complete(const Settings& settings, const DataShape& data);
 Settings complete_settings(Settings settings, const DataShape& data, Communicator& processes);
 /// Works like complete_settings() for CPUs, but ignores run.minutes, which makes it a pure function.
 Settings auto_config(Settings settings, const DataShape& data);
+/// Does the same for one `gpu`, which need not exist. Without run.tflop, the budget is that of CPUs.
+Settings auto_config_for_gpu(Settings settings, const DataShape& data, const DeviceProperties& gpu);
 /// Returns `settings` with run.tflop set to what this machine computes in run.minutes, or unchanged if run.minutes is 0
 /// or run.tflop is already set. Times a few iterations on blank data, which takes a few seconds.
 Settings convert_minutes(Settings settings, const DataShape& data);
@@ -53,7 +56,7 @@ std::vector<std::string> auto_config_warnings(const Settings& settings, const Da
 /// Holds the rules behind the functions above.
 struct AutoRules {
   Settings (*complete_settings)(Settings settings, const DataShape& data, Communicator& processes);
-  Settings (*auto_config)(Settings settings, const DataShape& data);
+  Settings (*auto_config)(Settings settings, const DataShape& data, const DeviceProperties& device);
   Settings (*convert_minutes)(Settings settings, const DataShape& data);
   std::optional<SizeChoice> (*size_for_budget)(const Settings& settings, const DataShape& data);
   std::vector<std::string> (*warnings)(const Settings& settings, const DataShape& data);

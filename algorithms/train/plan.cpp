@@ -12,6 +12,7 @@
 #include "algorithms/metrics/extractor.h"
 #include "algorithms/train/initial_weights.h"
 #include "engine/distributed/training_loop.h"
+#include "engine/text.h"
 #include "kernels/available_cores.h"
 #include "kernels/common/workspace.h"
 #include "kernels/runtime/counting_device.h"
@@ -371,16 +372,35 @@ double bytes_per_process(const Settings& settings, const DataShape& data, const 
   return bytes("total") + (device.is_gpu() ? (ranks - 1) * bytes("cudnn") : -bytes("data"));
 }
 
-/// Halves the batch until a process needs at most `available` bytes. Returns 0 if no batch that the program takes fits.
-int64_t batch_that_fits(Settings settings, const DataShape& data, const DeviceProperties& device, int ranks,
-                        double available) {
-  for (int64_t batch = config_of(settings).algorithm.batch_size / 2; batch > 0; batch /= 2) try {
-      settings.set_integer("algorithm.batch_size", batch);
-      if (bytes_per_process(settings, data, device, ranks) <= available) return batch;
+/// Describes a key whose lower values need less memory.
+struct Saving {
+  const char* key;
+  int64_t current;
+  const char* companion = nullptr;  ///< an assignment without which the key may be refused
+};
+
+/// Halves the key of `saving` until the settings `fit`, and returns the flag that sets it. Returns "" if none does.
+std::string flag_that_fits(const Settings& settings, const Saving& saving,
+                           const std::function<bool(const Settings&)>& fit) {
+  if (!settings.has(saving.key)) return "";
+  const auto fits_with = [&](int64_t value, const char* companion) {
+    try {
+      Settings changed = settings;
+      changed.set_integer(saving.key, value);
+      if (companion) changed.set(companion);
+      return fit(changed);
     } catch (const Error& error) {
       if (error.code() != ErrorCode::kUsage) throw;
+      return false;
     }
-  return 0;
+  };
+  for (int64_t value = saving.current / 2; value > 0; value /= 2) {
+    const std::string flag = fmt::format("--set {}={}", saving.key, value);
+    if (fits_with(value, nullptr)) return flag;
+    if (saving.companion && fits_with(value, saving.companion))
+      return fmt::format("{} --set {}", flag, saving.companion);
+  }
+  return "";
 }
 
 }  // namespace
@@ -389,18 +409,24 @@ std::string memory_warning(const Settings& settings, const DataShape& data, cons
   const double needed = bytes_per_process(settings, data, device, ranks);
   const double available = static_cast<double>(device.is_gpu() ? device.memory : available_memory());
   if (needed <= available) return "";
-  std::string advice = "reduce the images with --size";
-  if (const int64_t batch = batch_that_fits(settings, data, device, ranks, available); batch > 0)
-    advice = fmt::format("pass --set algorithm.batch_size={}, which fits, or {}", batch, advice);
-  if (const int64_t workers = config_of(settings).world.workers;
-      workers > 1 && settings.has("algorithm.discriminators"))
-    advice = "set algorithm.discriminators to a fraction of the workers, or " + advice;
-  else if (workers > 1 && settings.has("algorithm.workers_per_chunk"))
-    advice = "set algorithm.workers_per_chunk to a fraction of the workers, or " + advice;
-  else if (workers > 1)
-    advice = "reduce world.workers, or " + advice;
-  return fmt::format("in {} process the run needs {:.1f} GiB, but {} has {:.1f} GiB; {}", ranks == 1 ? "one" : "each",
-                     needed / (1 << 30), device.is_gpu() ? "the GPU" : "this machine", available / (1 << 30), advice);
+  const auto fit = [&](const Settings& changed) {
+    return bytes_per_process(changed, data, device, ranks) <= available;
+  };
+  const RunConfig& config = config_of(settings);
+  const int64_t workers = config.world.workers;
+  std::vector<std::string> flags;
+  for (const Saving& saving : {Saving{"algorithm.batch_size", config.algorithm.batch_size},
+                               {"algorithm.discriminators", workers, "algorithm.swap_optimizer_state=transfer"},
+                               {"algorithm.workers_per_chunk", workers, "algorithm.optimizer_state=reset"}})
+    if (std::string flag = flag_that_fits(settings, saving, fit); !flag.empty()) flags.push_back(std::move(flag));
+  if (flags.empty() && data.workers.empty())
+    if (std::string flag = flag_that_fits(settings, {"world.workers", workers}, fit); !flag.empty())
+      flags.push_back(std::move(flag));
+  const std::string advice = flags.empty() ? "use smaller networks or images, or more processes"
+                                           : fmt::format("pass {}, which fits", format_list(flags, "or"));
+  return fmt::format("in {} process the run needs {:.1f} GiB{}, but {} has {:.1f} GiB; {}", ranks == 1 ? "one" : "each",
+                     needed / (1 << 30), device.is_gpu() ? "" : " beside its data",
+                     device.is_gpu() ? "the GPU" : "this machine", available / (1 << 30), advice);
 }
 
 void warn_about_memory(const Settings& settings, const DataShape& data, const Communicator& processes) {

@@ -341,7 +341,12 @@ TEST_F(EmulatedGpu, ThePlanNamesWhatToChangeIfTheMemoryDoesNotSuffice) {
   };
   EXPECT_EQ(warning(2'000, {kNoHeads}), "");
   EXPECT_EQ(warning(100'000, {kNoHeads}), "") << "the data are streamed";
-  EXPECT_NE(warning(2'000, {kNoHeads, "world.workers=500"}).find("set algorithm.discriminators"), std::string::npos);
+  std::smatch flags;
+  const std::string too_many = warning(2'000, {kNoHeads, "world.workers=500"});
+  ASSERT_TRUE(
+      std::regex_search(too_many, flags, std::regex(R"(--set (algorithm.discriminators=\d+)( --set (\S+=\w+))?)")))
+      << too_many;
+  EXPECT_EQ(warning(2'000, {kNoHeads, "world.workers=500", flags[1], flags[flags[3].matched ? 3 : 1]}), "");
 
   std::smatch advised;
   const std::string too_large = warning(20'000, {kNoHeads, "world.workers=2", "algorithm.batch_size=2048"});

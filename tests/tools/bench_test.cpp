@@ -190,6 +190,15 @@ TEST_F(BenchTest, TheForecastCountsWhatThePlanDoes) {
   const json& steps = fp32["operations"]["Step"];
   EXPECT_NEAR(steps["seconds"], steps["bytes"].get<double>() / 1244e9 + 2.5e-6 * steps["nodes"].get<double>(), 1e-12);
   EXPECT_NE(run(kBench + "forecast " + settings + " --gpu 4090").err.find("A100,H100,T4"), std::string::npos);
+  EXPECT_EQ(fp32["fits"], true);
+  EXPECT_EQ(forecast("--gpu T4 --set algorithm.batch_size=9000")["fits"], false);
+}
+
+TEST_F(BenchTest, TheForecastTakesTheAutomaticSettingsOfItsGpu) {
+  const std::string command = kBench + "forecast auto --data strokes --json --set run.";
+  for (const auto& [gpu, precision] : {std::pair{"H100", "tf32"}, {"T4", "fp32"}})
+    EXPECT_EQ(json::parse(run(command + "tflop=100 --gpu " + gpu).last_line())["precision"], precision);
+  EXPECT_NE(run(command + "minutes=1").err.find("run.tflop"), std::string::npos);
 }
 
 TEST_F(BenchTest, AGpusMemoryIsCountedAndItsGraphsAreLaunched) {

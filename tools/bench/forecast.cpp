@@ -207,8 +207,9 @@ void run_forecast(const IterationOptions& run) {
   const app::SettingsSource source = app::settings_source(run.source);
   Settings settings = app::settings_of_source(source, run.assignments);
   const DataShape data = app::data_shape(settings);
-  if (needs_auto_config(settings) && !settings.is_set("run.precision")) settings.set_text("run.precision", "tf32");
-  settings = auto_config(settings, data);
+  if (config_of(settings).run.minutes > 0 && needs_auto_config(settings) && config_of(settings).run.tflop == 0)
+    fail(ErrorCode::kUsage, "run.minutes needs a real GPU to time; set the budget as run.tflop instead");
+  settings = auto_config_for_gpu(settings, data, gpu.properties);
   start_feature_discriminators(settings);
 
   const std::map<std::string, Counts> by_operation = count_iteration(settings, data, gpu);
@@ -220,16 +221,21 @@ void run_forecast(const IterationOptions& run) {
   }
   const nlohmann::json memory = plan_memory(settings, data, gpu.properties);
   const Workload workload = workload_of(settings);
-  fmt::print("{} on one {}: a mean iteration of {} workers with batch size {}\n", source.name, run.gpu,
-             workload.workers, workload.batch);
+  const std::string precision = settings.raw("run.precision").get<std::string>();
+  fmt::print("{} on one {}: a mean iteration with world.workers={}, algorithm.batch_size={} and run.precision={}\n",
+             source.name, run.gpu, workload.workers, workload.batch, precision);
   print_counts(by_operation, total);
   fmt::print("memory: {} planned, of which up to {} for cuDNN; the GPU has {}\n", format_bytes(memory["total"]),
              format_bytes(memory.value("cudnn", 0.0)), format_bytes(static_cast<double>(gpu.properties.memory)));
+  const std::string warning = memory_warning(settings, data, gpu.properties);
+  if (!warning.empty()) fmt::print("warning: {}\n", warning);
   fmt::print("The times are a forecast from assumed rates, not a measurement. Trust them within a factor of two.\n");
   result.update({{"name", source.name},
                  {"gpu", run.gpu},
                  {"workers", workload.workers},
                  {"batch", workload.batch},
+                 {"precision", precision},
+                 {"fits", warning.empty()},
                  {"total", total.to_json()},
                  {"memory", memory}});
   if (run.json) fmt::print("{}\n", json_text(result));

@@ -8,6 +8,7 @@
 
 #include "algorithms/core/plugins.h"
 #include "engine/comm/environment.h"
+#include "engine/text.h"
 #include "kernels/available_cores.h"
 #include "kernels/cpu/open.h"
 #include "kernels/error.h"
@@ -133,6 +134,12 @@ CLI::App* add_run_command(CLI::App& app, const char* name, const char* descripti
   command->fallthrough(false)->allow_extras(false)->footer("");
   command->add_option("PRESET|FILE.toml", iteration.source, "Preset or settings file")->required();
   command->add_option("--set", iteration.assignments, "Override a key (repeatable)")->allow_extra_args(false);
+  command
+      ->add_option_function<std::string>(
+          "--data",
+          [&iteration](const std::string& path) { iteration.assignments.push_back("data.path=" + json_text(path)); },
+          "Dataset whose size and shape to use, as for agon train")
+      ->type_name("PATH|NAME");
   const auto open = [](const std::vector<std::string>& files) { std::ranges::for_each(files, load_plugin); };
   command
       ->add_option_function<std::vector<std::string>>("--plugin", open,

@@ -255,7 +255,10 @@ Settings complete_for_device(Settings settings, const DataShape& data, Communica
 
 const AutoRegistration auto_registration{
     {.complete_settings = complete_for_device,
-     .auto_config = [](Settings settings, const DataShape& data) { return auto_config(std::move(settings), data, {}); },
+     .auto_config =
+         [](Settings settings, const DataShape& data, const DeviceProperties& device) {
+           return auto_config(std::move(settings), data, {device.is_gpu() ? 1 : 0, device});
+         },
      .convert_minutes = [](Settings settings,
                            const DataShape& data) { return minutes_to_tflop(std::move(settings), data, {}); },
      .size_for_budget = largest_size,
