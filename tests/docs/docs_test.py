@@ -48,7 +48,6 @@ UNUSED_OPTIONS = {
     "generator.epsilon": "It is a basic argument of Adam, which comparisons with PyTorch and between devices must raise.",
     "discriminator.feature_cache": "It limits memory, and lets agon check and the tests reach the uncached path with small data.",
     "eval.size": "The audit sets it, and the tests need it to run pretrained models quickly.",
-    "--extractor-size": "It sets eval.size, which must match that of saved statistics.",
     "--epochs": "The tests need it to train a feature extractor quickly.",
     "--label": "It is the only remedy if agon project has too many classes to search.",
     "--save-stats": "Scripts depend on it to exchange statistics with other implementations of FID.",

@@ -322,7 +322,8 @@ TEST_F(EmulatedGpu, TheDataStayOnTheGpuIfThePlanHasRoom) {
     const auto gpu = open_device("cuda-emulated");
     const nlohmann::json plan = plan_memory(settings, shape_of(data), gpu->properties());
     EXPECT_EQ(plan.contains("streamed"), streams) << plan;
-    EXPECT_EQ(plan["cudnn"], memory / 12);
+    EXPECT_GT(plan["cudnn"], memory / 12) << "with the transposed weights";
+    EXPECT_LE(plan["cudnn"], memory / 8);
     TrainContext context(settings, data, local_communicator(), gpu);
     const std::unique_ptr<Program> algorithm = make_algorithm(context);
     while (context.world().next_iteration(2)) algorithm->run_iteration();

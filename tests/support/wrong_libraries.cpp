@@ -1,5 +1,6 @@
-// Corrupts one value in each call of oneDNN's sgemm and in each large MPI message, through LD_PRELOAD.
+// Corrupts one value in each call of oneDNN's sgemm and in each large message between ranks, through LD_PRELOAD.
 #include <dlfcn.h>
+#include <sys/uio.h>
 
 #include <cstdint>
 
@@ -14,4 +15,12 @@ extern "C" int dnnl_sgemm(char ta, char tb, int64_t m, int64_t n, int64_t k, flo
 extern "C" int MPI_Isend(const void* data, int bytes, void* type, int to, int tag, void* comm, void* request) {
   const auto real = reinterpret_cast<decltype(&MPI_Isend)>(dlsym(RTLD_DEFAULT, "PMPI_Isend"));
   return real(data, bytes > 1024 ? bytes - 4 : bytes, type, to, tag, comm, request);
+}
+
+extern "C" ssize_t process_vm_readv(pid_t pid, const iovec* local, unsigned long count, const iovec* remote,
+                                    unsigned long remote_count, unsigned long flags) noexcept {
+  const auto real = reinterpret_cast<decltype(&process_vm_readv)>(dlsym(RTLD_NEXT, "process_vm_readv"));
+  const ssize_t bytes = real(pid, local, count, remote, remote_count, flags);
+  if (bytes > 1024) static_cast<char*>(local->iov_base)[bytes - 1] ^= 1;
+  return bytes;
 }

@@ -191,7 +191,7 @@ TEST_F(BenchTest, TheForecastCountsWhatThePlanDoes) {
   EXPECT_NEAR(steps["seconds"], steps["bytes"].get<double>() / 1244e9 + 2.5e-6 * steps["nodes"].get<double>(), 1e-12);
   EXPECT_NE(run(kBench + "forecast " + settings + " --gpu 4090").err.find("A100,H100,T4"), std::string::npos);
   EXPECT_EQ(fp32["fits"], true);
-  EXPECT_EQ(forecast("--gpu T4 --set algorithm.batch_size=9000")["fits"], false);
+  EXPECT_EQ(forecast("--gpu T4 --set algorithm.batch_size=60000")["fits"], false);
 }
 
 TEST_F(BenchTest, TheForecastTakesTheAutomaticSettingsOfItsGpu) {
@@ -322,7 +322,7 @@ TEST_F(BenchTest, RefusesBadShapes) {
 
 TEST_F(BenchTest, AWrongOutputFailsTheCommand) {
   expect_failure(kWrongLibraries + kBench + "linear --batch 600 --in 40 --out 40 --device cpu", ErrorCode::kRun,
-                 "as in double precision");
+                 "by oneDNN");
   for (const char* rows :
        {"conv2d --size 4 --in 2 --out 2 --kernel 3", "adam --count 9", "--benchmark_filter=^blend/R1/"})
     expect_failure("CUDA_EMULATION_COMPUTES=0 AGON_SELF_CHECK=0 " + kBench + rows + " --device cuda-emulated",

@@ -60,7 +60,7 @@ class Mpi : public Cli {
       mpi->exchange({}, {{{0, buffer.data(), buffer.size()}}});
     };
     const auto make_progress = [&] {
-      control->generation = 0;
+      control->generation = control->polls_until_failure = 0;
       for (int i = 0; i < 20; ++i) mpi->barrier();
     };
     const auto abandon = [&](int generation, int polls) {

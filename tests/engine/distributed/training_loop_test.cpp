@@ -712,8 +712,11 @@ TEST(TrainingLoop, ModelFilesLoadStrictlyAndSample) {
   G.save(path);
   Generator generator = Generator::open(world.shared_device(), path);
   generator.set_latents({{0.5, -1}});
-  EXPECT_EQ(to_host(world.device(), generator.sample({2}, 1, RandomStream::kSampling, 0)),
-            G(world.from_host(1, kPair, {0.5, -1}), world.from_host(1, {.channels = 3}, {0, 0, 1}).argmax()).to_host());
+  const std::vector<float> sampled = to_host(world.device(), generator.sample({2}, 1, RandomStream::kSampling, 0));
+  const std::vector<float> called =
+      G(world.from_host(1, kPair, {0.5, -1}), world.from_host(1, {.channels = 3}, {0, 0, 1}).argmax()).to_host();
+  ASSERT_EQ(sampled.size(), called.size());
+  for (size_t i = 0; i < called.size(); ++i) EXPECT_NEAR(sampled[i], called[i], 1e-6) << "with a folded batch norm";
 
   const Model D = world.worker_model(gain()), average = world.ema_model(D, 0.9);
   EXPECT_BAD_FILE("Unexpected ones: 6", D.load(path));

@@ -25,7 +25,7 @@ const Graph kGraphs[] = {
     {"conv2d 9 kernel_size=3 spectral_norm=true; batch_norm; conv_transpose2d 4 kernel_size=2 spectral_norm=true",
      {5, 4, 3},
      3},
-    {"equalized_conv2d 9 kernel_size=3; batch_norm; flatten; equalized_linear 7", {5, 4, 3}, 3},
+    {"equalized_conv2d 9 kernel_size=3; batch_norm; flatten; equalized_linear 7", {5, 4, 3}, 4},
     {"conv2d 9 kernel_size=1; conditional_batch_norm 3", {2, 2, 3}, 3},
     {"adaptive_avg_pool2d 1 name=w; modulated_conv2d 6 inputs=input,w", {4, 4, 5}, 12}};
 
