@@ -323,6 +323,9 @@ TEST_F(BenchTest, RefusesBadShapes) {
 TEST_F(BenchTest, AWrongOutputFailsTheCommand) {
   expect_failure(kWrongLibraries + kBench + "linear --batch 600 --in 40 --out 40 --device cpu", ErrorCode::kRun,
                  "by oneDNN");
+  expect_failure(
+      "CUDA_EMULATION_COMPUTES=0 AGON_SELF_CHECK=0 " + kBench + "linear --in 4 --out 4 --device cuda-emulated",
+      ErrorCode::kRun, "as in double precision");
   for (const char* rows :
        {"conv2d --size 4 --in 2 --out 2 --kernel 3", "adam --count 9", "--benchmark_filter=^blend/R1/"})
     expect_failure("CUDA_EMULATION_COMPUTES=0 AGON_SELF_CHECK=0 " + kBench + rows + " --device cuda-emulated",

@@ -44,7 +44,7 @@ class Shapes:
 
 
 TUNING = Shapes(side=64, tflop=1000, samples=2000, workers=10, batch=10, feature_side=98, photograph=(375, 500), message_bytes=1 << 20)
-PUBLISHED = Shapes(side=96, tflop=3000, samples=1000, workers=8, batch=12, feature_side=112, photograph=(480, 640), message_bytes=1_500_000)
+PUBLISHED = Shapes(side=96, tflop=3000, samples=500, workers=8, batch=12, feature_side=112, photograph=(480, 640), message_bytes=1_500_000)
 
 
 class Cost(NamedTuple):
@@ -174,7 +174,7 @@ class Jobs:
                    {"ONNX Runtime, NumPy": peer("infer", self.generator / "generator.onnx", count, "bytes")})
 
     def eval(self, factor: int) -> Job:
-        count, side = 100 * factor, self.shapes.feature_side
+        count, side = 50 * factor, self.shapes.feature_side
         fake, real = (self.images(count, self.shapes.side, seed=seed) for seed in (1, 2))
         return Job(f"2 x {count:,} images in DINOv2 at {side} pixels",
                    whole("env", f"AGON_CACHE={self.out}", AGON, "eval", fake, "--data", real, "--all", "--hold-out", "no", "--device", "cpu",
