@@ -191,7 +191,7 @@ TEST_F(BenchTest, TheForecastCountsWhatThePlanDoes) {
   EXPECT_NEAR(steps["seconds"], steps["bytes"].get<double>() / 1244e9 + 2.5e-6 * steps["nodes"].get<double>(), 1e-12);
   EXPECT_NE(run(kBench + "forecast " + settings + " --gpu 4090").err.find("A100,H100,T4"), std::string::npos);
   EXPECT_EQ(fp32["fits"], true);
-  EXPECT_EQ(forecast("--gpu T4 --set algorithm.batch_size=60000")["fits"], false);
+  EXPECT_EQ(forecast("--gpu T4 --set algorithm.batch_size=19000")["fits"], false);
 }
 
 TEST_F(BenchTest, TheForecastTakesTheAutomaticSettingsOfItsGpu) {
