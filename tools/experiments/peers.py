@@ -18,9 +18,11 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import numpy as np
+from numpy.typing import NDArray
 
 CORES = len(os.sched_getaffinity(0))
 DINOV2 = "facebook/dinov2-small"
+Array = NDArray[Any]
 Result = dict[str, float]
 
 
@@ -42,7 +44,7 @@ def versions() -> dict[str, str]:
     return {name: importlib.metadata.version(name) for name in ("torch", "jax", "onnxruntime", "pillow")}
 
 
-def photograph(random: np.random.Generator, height: int, width: int) -> np.ndarray:
+def photograph(random: np.random.Generator, height: int, width: int) -> Array:
     """Returns noise [height, width, 3] with detail at all scales, which takes as many bytes in a file as a photograph."""
     from PIL import Image
     pixels = np.full((height, width, 3), 128, np.float32)
@@ -74,25 +76,26 @@ def train_mlp_in_jax(workers: int, batch: int, iterations: int) -> Result:
     import jax.numpy as jnp
     latent, pixels, classes, kappa = 100, 784, 10, 2
 
-    def init(key: Any, *sizes: int) -> list:
+    def init(key: Any, *sizes: int) -> Any:
         return [(jax.random.normal(jax.random.fold_in(key, i), (n, m)) / n**0.5, jnp.zeros(m)) for i, (n, m) in enumerate(zip(sizes, sizes[1:]))]
 
-    def mlp(layers: list, x: Any) -> Any:
+    def mlp(layers: Any, x: Any) -> Any:
         for i, (weight, bias) in enumerate(layers):
             x = (jax.nn.leaky_relu(x, 0.2) if i else x) @ weight + bias
         return x
 
-    def loss(layers: list, x: Any, is_real: Any, labels: Any) -> Any:
+    def loss(layers: Any, x: Any, is_real: Any, labels: Any) -> Any:
         logits = mlp(layers, x)
-        return jnp.mean(jax.nn.softplus(logits[:, 0]) - is_real * logits[:, 0] - (jax.nn.log_softmax(logits[:, 1:]) * jax.nn.one_hot(labels, classes)).sum(1))
+        log_likelihood = (jax.nn.log_softmax(logits[:, 1:]) * jax.nn.one_hot(labels, classes)).sum(1)
+        return jnp.mean(jax.nn.softplus(logits[:, 0]) - is_real * logits[:, 0] - log_likelihood)
 
-    def adam(state: tuple, gradients: Any, step: Any) -> tuple:
+    def adam(state: Any, gradients: Any, step: Any) -> Any:
         m = jax.tree.map(lambda old, g: 0.5 * old + 0.5 * g, state[1], gradients)
         v = jax.tree.map(lambda old, g: 0.999 * old + 0.001 * g * g, state[2], gradients)
         return jax.tree.map(lambda w, m, v: w - 2e-4 / (1 - 0.5**step) * m / (jnp.sqrt(v / (1 - 0.999**step)) + 1e-8), state[0], m, v), m, v
 
     @functools.partial(jax.jit, donate_argnums=(0, 1))
-    def iterate(generator: tuple, discriminators: tuple, step: Any, real: Any, real_labels: Any) -> tuple:
+    def iterate(generator: Any, discriminators: Any, step: Any, real: Any, real_labels: Any) -> Any:
         noise_key, label_key = jax.random.split(jax.random.key(step))
         labels = jax.random.randint(label_key, (kappa, batch), 0, classes)
         noise = jax.random.normal(noise_key, (kappa, batch, latent))
@@ -124,11 +127,11 @@ def session_of(model: str) -> Any:
     return onnxruntime.InferenceSession(model, options)
 
 
-def noise_for(session: Any, count: int) -> dict[str, np.ndarray]:
+def noise_for(session: Any, count: int) -> dict[str, Array]:
     return {"noise": np.random.default_rng().standard_normal((count, session.get_inputs()[0].shape[1]), np.float32)}
 
 
-def to_bytes(images: np.ndarray) -> np.ndarray:
+def to_bytes(images: Array) -> Array:
     images *= 127.5
     images += 128
     return images.astype(np.uint8)
@@ -140,7 +143,7 @@ def sample(model: str, count: int, out: str) -> Result:
     from PIL import Image
     size = 25
 
-    def batches() -> Iterator[np.ndarray]:
+    def batches() -> Iterator[Array]:
         session = session_of(model)
         for first in range(0, count, size):
             yield to_bytes(session.run(None, noise_for(session, min(size, count - first)))[0]).transpose(0, 2, 3, 1)
@@ -187,12 +190,12 @@ def evaluate(fake: str, real: str, side: int, model: str) -> Result:
     if model == "torch":
         import torch
         from transformers import Dinov2Model
-    mean, deviation = (np.float32(values).reshape(3, 1, 1) * 255 for values in ([0.485, 0.456, 0.406], [0.229, 0.224, 0.225]))
+    mean, deviation = (np.array(values, np.float32).reshape(3, 1, 1) * 255 for values in ([0.485, 0.456, 0.406], [0.229, 0.224, 0.225]))
 
-    def distance() -> float:
+    def distance() -> Any:
         network = Dinov2Model.from_pretrained(DINOV2).eval() if model == "torch" else session_of(model)
 
-        def features(images: np.ndarray) -> np.ndarray:
+        def features(images: Array) -> Any:
             resized = np.stack([np.asarray(Image.fromarray(image.transpose(1, 2, 0)).resize((side, side))).transpose(2, 0, 1) for image in images])
             x = np.ascontiguousarray((resized - mean) / deviation)
             if model != "torch":
@@ -208,14 +211,14 @@ def evaluate(fake: str, real: str, side: int, model: str) -> Result:
     return timed(distance)
 
 
-def shrunk(side: int, path: pathlib.Path) -> np.ndarray:
+def shrunk(side: int, path: pathlib.Path) -> Array:
     from PIL import Image, ImageOps
     with Image.open(path) as image:
         image.draft("RGB", (side, side))  # libjpeg then decodes at a lower resolution.
         return np.asarray(ImageOps.fit(image, (side, side), Image.Resampling.BICUBIC))
 
 
-def all_shrunk(paths: list[pathlib.Path], side: int) -> np.ndarray:
+def all_shrunk(paths: list[pathlib.Path], side: int) -> Array:
     with multiprocessing.get_context("fork").Pool(CORES) as pool:
         return np.stack(pool.map(functools.partial(shrunk, side), paths))
 

@@ -21,9 +21,9 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Callable
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
-from .common import AGON, ROOT, fail, install_pytorch, interpreter, json_of, log, number, output_of, row, set_up, table
+from .common import AGON, PYTORCH, ROOT, fail, install_pytorch, json_of, log, number, output_of, row, set_up, table
 
 PEERS = ("-P", ROOT / "tools/experiments/peers.py")  # The names of its neighbors would hide packages.
 PACKAGES = ("jax", "onnx", "onnxruntime", "onnxscript", "pillow", "safetensors", "timm", "transformers")
@@ -82,7 +82,7 @@ def whole(*command: object) -> Side:
     return lambda: run_measured(*command)[0]
 
 
-def reported(*command: object, seconds: Callable[[dict], float] = lambda result: result["seconds"]) -> Side:
+def reported(*command: object, seconds: Callable[[Any], float] = lambda result: result["seconds"]) -> Side:
     """Takes the time from the JSON on the last line that a command prints."""
     def measure() -> Cost:
         cost, output = run_measured(*command)
@@ -91,7 +91,7 @@ def reported(*command: object, seconds: Callable[[dict], float] = lambda result:
 
 
 def peer(*arguments: object) -> Side:
-    return reported(interpreter.PYTORCH, *PEERS, *arguments)
+    return reported(PYTORCH, *PEERS, *arguments)
 
 
 class Jobs:
@@ -105,7 +105,7 @@ class Jobs:
         """Returns the input `name`, which a function of peers.py writes."""
         path = self.folder / name
         if not path.exists():
-            output_of(interpreter.PYTORCH, *PEERS, maker, path, *arguments)
+            output_of(PYTORCH, *PEERS, maker, path, *arguments)
         return path
 
     def images(self, count: int, side: int, channels: int = 3, classes: int = 0, seed: int = 0) -> pathlib.Path:
@@ -136,7 +136,7 @@ class Jobs:
         arguments = self.paper(preset, workers, batch)
         run = self.trained(f"{preset}-{batch}", *arguments, "--iterations", 1)
         iterations = max(4, iterations // factor)
-        baseline = (interpreter.PYTORCH, ROOT / "tools/dev/lib/torch_baseline.py", run, "--agon", AGON, "--threads", len(os.sched_getaffinity(0)),
+        baseline = (PYTORCH, ROOT / "tools/dev/lib/torch_baseline.py", run, "--agon", AGON, "--threads", len(os.sched_getaffinity(0)),
                     "--channels-last", "--iterations", max(2, iterations // 3), "--mode")
         peers = {f"PyTorch, {mode}": reported(*baseline, mode, seconds=lambda result: 1 / result["iters_per_s"])
                  for mode in ("fused", "grouped", "fused-compiled")}
@@ -154,7 +154,8 @@ class Jobs:
 
     def sampling(self, out: str, factor: int, peer_name: str) -> Job:
         count, target = self.shapes.samples * factor, f"{self.out}/{out}"
-        return Job(f"{count:,} images of {self.shapes.side} pixels", whole(AGON, "sample", self.generator, "--count", count, "--device", "cpu", "--out", target),
+        return Job(f"{count:,} images of {self.shapes.side} pixels",
+                   whole(AGON, "sample", self.generator, "--count", count, "--device", "cpu", "--out", target),
                    {peer_name: peer("sample", self.generator / "generator.onnx", count, target)})
 
     def sample_arrays(self, factor: int) -> Job:
@@ -164,7 +165,8 @@ class Jobs:
         return self.sampling("samples/", factor, "ONNX Runtime, Pillow")
 
     def inference_cpp(self, factor: int) -> Job:
-        return Job(f"a call for {factor} x {self.shapes.side} pixels", reported(AGON.with_name("time-inference"), self.generator / "generator.safetensors", factor),
+        return Job(f"a call for {factor} x {self.shapes.side} pixels",
+                   reported(AGON.with_name("time-inference"), self.generator / "generator.safetensors", factor),
                    {"ONNX Runtime": peer("infer", self.generator / "generator.onnx", factor, "floats")})
 
     def inference_python(self, factor: int) -> Job:
@@ -229,9 +231,10 @@ class Jobs:
     def collectives(self, factor: int) -> Job:
         size = self.shapes.message_bytes * factor
 
-        def side(seconds: Callable[[dict], float]) -> Side:
+        def side(seconds: Callable[[Any], float]) -> Side:
             def measure() -> Cost:
-                cost, output = run_measured(AGON, "launch", "--ranks", 2, "--", "bench", "collectives", "--bytes", size, "--device", "cpu", "--benchmark_format=json")
+                cost, output = run_measured(AGON, "launch", "--ranks", 2, "--", "bench", "collectives", "--bytes", size, "--device", "cpu",
+                                            "--benchmark_format=json")
                 rows = [one for one in json.loads(output)["benchmarks"] if one["run_type"] == "iteration"]
                 return cost._replace(seconds=statistics.mean(map(seconds, rows)) / 1e6)
             return measure
@@ -289,11 +292,12 @@ def run(options: argparse.Namespace) -> None:
         if not any(name.startswith(start) for name in ROWS):
             fail(f"expected the beginning of one of {', '.join(ROWS)}, got {start}")
     install_pytorch(*PACKAGES)
-    if not set_up("set_up_dependencies venv; install_references numpy nanobind; build_preset python; run_cmake --build build --target agon_bench time-inference"):
+    if not set_up("set_up_dependencies venv; install_references numpy nanobind; build_preset python; "
+                  "run_cmake --build build --target agon_bench time-inference"):
         fail("could not build agon")
     os.environ.update(CUDA_VISIBLE_DEVICES="", JAX_PLATFORMS="cpu", PYTHONPATH=str(ROOT / "build/python"))
     processor = next(line.split(None, 1)[1] for line in output_of(AGON, "info").splitlines() if line.startswith("  cpu "))
-    versions = ", ".join(f"{name} {version}" for name, version in json_of(interpreter.PYTORCH, *PEERS, "versions").items())
+    versions = ", ".join(f"{name} {version}" for name, version in json_of(PYTORCH, *PEERS, "versions").items())
     print(f"{processor}; medians of {options.rounds} rounds; {versions}\n")
     print(*table(["Work", "Input", "agon", "MB", "Fastest peer", "Its time", "Its MB", "Speedup"]), sep="\n")
     with tempfile.TemporaryDirectory() as folder:
