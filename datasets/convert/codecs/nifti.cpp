@@ -224,6 +224,13 @@ void write_gzip(const std::function<void(const Output&)>& produce, const Output&
   compress({}, Z_FINISH);
 }
 
+/// Returns the header's `datatype` for voxels of one sample.
+short datatype_code(SampleType type) {
+  if (type.kind == SampleType::kFloat) return DT_FLOAT32;
+  if (type.kind == SampleType::kSigned) return DT_INT16;
+  return type.bits == 16 ? DT_UINT16 : DT_UINT8;
+}
+
 /// Writes an uncompressed NIfTI-1 file for `raster`, whose samples are in `parts`, with voxels of unit size and no
 /// orientation. Channels become the fourth axis, unless they are 8-bit RGB. Throws Error(kUsage) if the raster is too
 /// large for the format.
@@ -245,14 +252,7 @@ void write_plain(const Raster& raster, const RasterParts& parts, const Output& o
   std::ranges::copy(shape, header.dim + 1);
   header.dim[0] = shape[3] > 1 ? 4 : 3;
   header.bitpix = static_cast<short>(8 * voxel_bytes);
-  if (is_rgb)
-    header.datatype = DT_RGB24;
-  else if (raster.type.kind == SampleType::kFloat)
-    header.datatype = DT_FLOAT32;
-  else if (raster.type.kind == SampleType::kSigned)
-    header.datatype = DT_INT16;
-  else
-    header.datatype = raster.type.bits == 16 ? DT_UINT16 : DT_UINT8;
+  header.datatype = is_rgb ? short{DT_RGB24} : datatype_code(raster.type);
   std::strcpy(header.descrip, kGeneratedSignature);
   std::strcpy(header.magic, "n+1");
 

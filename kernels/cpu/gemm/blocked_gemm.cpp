@@ -139,6 +139,7 @@ void multiply_strip(const float* a, int64_t rows, const float* strip, int64_t de
 
 /// Multiplies a [m, depth] by b [depth, n], for at most kMaxDepth and kMaxColumns.
 template <bool kTransposedA>
+// NOLINTNEXTLINE(readability-function-cognitive-complexity): one loop nest over blocks and tiles
 void multiply_block(const GemmArgs& p, const ReplicaEpilogue* epilogue, int64_t first_column) {
   using A = PackedA<kTransposedA>;
   const int64_t max_tiles = std::clamp<int64_t>(kBlockFloats / (kRows * std::max<int64_t>(1, p.k)), 1, 48);

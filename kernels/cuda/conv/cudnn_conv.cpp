@@ -209,7 +209,10 @@ StridedPtr<float> weights_for_cudnn(Context& context, const ops::Convolution& op
   StridedPtr<float> to{scratch.data, is_shared ? 0 : scratch.stride};
   WeightCopy* const copy = context.weight_copy;
   const bool has_copy = copy && copy->source == op.w.data;  // The autotuner's check has other operands.
-  if (has_copy) to.data = static_cast<float*>(context.weight_copies(copy->total_bytes)) + copy->offset / sizeof(float);
+  if (has_copy) {
+    const size_t first_float = copy->offset / sizeof(float);
+    to.data = static_cast<float*>(context.weight_copies(copy->total_bytes)) + first_float;
+  }
   if (has_copy && copy->stride == to.stride) return to;
   transpose(context, is_shared ? 1 : op.replicas, 1, workspace::weight_floats(op) / op.out_channels, op.out_channels,
             op.w, to);
@@ -226,11 +229,10 @@ void store_weight_gradient(Context& context, const ops::Convolution& op, const S
 /// Queues a convolution as one cuDNN call per replica.
 void convolve_cudnn(Context& context, cudnnHandle_t cudnn, const CudnnPlan& plan, const ops::Convolution& op) {
   // The scratch memory holds the transposed weights, and then cuDNN's workspace.
-  const size_t weight_bytes = workspace::transposed_bytes(op);
+  const size_t weight_bytes = workspace::transposed_bytes(op), weight_floats = weight_bytes / sizeof(float);
   auto* const scratch = static_cast<float*>(context.scratch(weight_bytes + plan.workspace()));
   const StridedPtr<float> w = weights_for_cudnn(context, op, {scratch, workspace::transposed_stride(op)});
-  for (int64_t r = 0; r < op.replicas; ++r)
-    plan.run(cudnn, op.x.at(r), w.at(r), op.y.at(r), scratch + weight_bytes / sizeof(float));
+  for (int64_t r = 0; r < op.replicas; ++r) plan.run(cudnn, op.x.at(r), w.at(r), op.y.at(r), scratch + weight_floats);
   store_weight_gradient(context, op, w);
 }
 
