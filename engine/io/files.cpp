@@ -126,9 +126,6 @@ bool has_complete_group(const std::string& folder) {
 /// Names the sub-folder of a group's staging folder in which the callers of AtomicFileGroup::path() write.
 constexpr const char* kCallersFiles = "/.agon-drafts/";
 
-/// Stands among the names of a group for its folder, if the group has created that.
-constexpr const char* kNewFolder = ".";
-
 /// Calls `visit` with the path and the relative name of each regular file below `folder`, and returns their number. It
 /// keeps no list, because a group may have millions of files.
 int64_t for_each_file(const std::string& folder,
@@ -420,7 +417,7 @@ void LineFile::sync() {
 AtomicFileGroup::AtomicFileGroup(const std::string& folder)
     : folder_(folder), hidden_(folder + "/.agon-group.partial") {
   std::error_code ignored;
-  if (!std::filesystem::exists(folder, ignored)) names_.insert(kNewFolder);
+  is_new_folder_ = !std::filesystem::exists(folder, ignored);
   make_folder(folder);
   finish_replacing(folder);
   int error = 0;
@@ -471,7 +468,6 @@ void AtomicFileGroup::commit() {
   const auto check = [&](int error) {
     if (error != 0) fail_to_write(error, "cannot write into {}: {}; nothing was changed", folder_, reason(error));
   };
-  const bool is_new_folder = names_.erase(kNewFolder) > 0;
   // Take the files that path() has named, and remove the others beside them, such as a writer's temporary files.
   for (const std::string& name : names_)
     check(rename((hidden_ + kCallersFiles + name).c_str(), (hidden_ + "/" + name).c_str()) == 0 ? 0 : errno);
@@ -485,7 +481,7 @@ void AtomicFileGroup::commit() {
     if (names_.contains(name) || access(target.c_str(), F_OK) == 0) OutputCheck::repeat(target);
   });
   constexpr int64_t kManyFiles = 256;  // Moving fewer takes no noticeable time.
-  if (is_new_folder && files >= kManyFiles && replace_by_subfolder(folder_, hidden_)) {
+  if (is_new_folder_ && files >= kManyFiles && replace_by_subfolder(folder_, hidden_)) {
     hidden_.clear();  // That path now belongs to whoever locks the new folder.
     return;
   }

@@ -148,6 +148,7 @@ class AtomicFileGroup {
   std::string folder_, hidden_;
   std::set<std::string> names_;
   int lock_ = -1;
+  bool is_new_folder_ = false;  // the group has created it
 };
 
 /// Completes an interrupted AtomicFileGroup::commit() in the folder `path`, or in the folder that holds the file
