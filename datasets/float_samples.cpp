@@ -94,6 +94,16 @@ std::array<int64_t, 3> plot_shape(int64_t channels, int64_t height, int64_t widt
   return {1, shown * height, width};
 }
 
+void write_network_input(const Dataset& data, int64_t index, float* x, int64_t first_channel) {
+  const int64_t area = data.height() * data.width();
+  const int64_t channels = data.channels() - first_channel;
+  const int64_t begin = index * data.values_per_item() + first_channel * area;
+  if (data.is_float()) return to_interleaved(data.floats() + begin, area, channels, x);
+  const uint8_t* from = data.images() + begin;
+  for (int64_t c = 0; c < channels; ++c)
+    for (int64_t p = 0; p < area; ++p) x[p * channels + c] = from_pixel(*from++);
+}
+
 Dataset plot_samples(const Dataset& data, std::span<const int32_t> indices) {
   const auto [channels, height, width] = plot_shape(data.channels(), data.height(), data.width());
   DatasetContents plots{.name = data.name(),

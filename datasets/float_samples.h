@@ -34,6 +34,10 @@ Dataset quantize(const Dataset& data);
 /// Applies quantize() to both splits.
 DataSource quantize(DataSource data);
 
+/// Writes sample number `index` of `data` as networks take it, from `first_channel` on: `x` [H, W, C - first_channel].
+/// Pixels are mapped to [-1, 1], and floats are copied.
+void write_network_input(const Dataset& data, int64_t index, float* x, int64_t first_channel = 0);
+
 /// Renders the samples at `indices` as 8-bit images. Samples with 3 channels become RGB. Any others become a gray image
 /// in which up to 8 evenly spaced channels are stacked vertically.
 Dataset plot_samples(const Dataset& data, std::span<const int32_t> indices);

@@ -7,6 +7,7 @@
 
 #include "algorithms/generator/teacher.h"
 #include "datasets/dataset.h"
+#include "datasets/float_samples.h"
 #include "datasets/image/pixels.h"
 #include "datasets/masks.h"
 #include "engine/diverged.h"
@@ -53,8 +54,8 @@ Generator::~Generator() = default;
 
 Generator::Generator(std::shared_ptr<Device> device, SamplingSpec spec)
     : device_(std::move(device)), spec_(std::move(spec)) {
-  model_ = std::make_unique<BatchedModel>(device_, spec_.network,
-                                          ModelOptions{.replicas = 1, .intra_op = true, .trains = false});
+  model_ = std::make_unique<BatchedModel>(
+      device_, spec_.network, ModelOptions{.replicas = 1, .intra_op = true, .initializes = false, .trains = false});
   model_->fix_weights();
 }
 
@@ -276,8 +277,7 @@ void Generator::ask_teacher(const Tensor& samples, std::vector<Record>& records)
   if (spec_.units.empty()) {  // Round to 8 bits, so that the teacher sees what images() returns.
     std::vector<uint8_t> pixels(images.size());
     to_pixels(images, pixels.data());
-    std::ranges::transform(pixels, images.begin(),
-                           [](uint8_t pixel) { return static_cast<float>(pixel) / 127.5f - 1; });
+    std::ranges::transform(pixels, images.begin(), from_pixel);
   }
   const Teacher::Logits logits = teacher_->logits(images);
   const SupervisedTask& task = teacher_->task();
@@ -375,12 +375,8 @@ ConditionSource detail::conditions_of(const Dataset& data, const GeneratorSpec& 
   const int64_t channels = spec.condition_channels;
   if (channels == 0 || data.count() == 0) return {};
   return [data, channels](int64_t index, float* condition) {
-    const int64_t pixels = data.height() * data.width();
-    // The condition is the last channels of a sample [C, H, W]. It is written as [H, W, channels].
-    const int64_t begin = (index % data.count() + 1) * data.values_per_item() - channels * pixels;
-    for (int64_t i = 0; i < channels * pixels; ++i)
-      condition[i % pixels * channels + i / pixels] =
-          data.is_float() ? data.floats()[begin + i] : static_cast<float>(data.images()[begin + i]) / 127.5f - 1;
+    // The condition is the last channels of a sample.
+    write_network_input(data, index % data.count(), condition, data.channels() - channels);
   };
 }
 

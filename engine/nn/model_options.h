@@ -75,6 +75,7 @@ struct ModelOptions {
   /// @cond INTERNAL
   uint64_t seed = 0;         ///< seeds the initial weights
   uint32_t init_stream = 0;  ///< gives different networks independent initial weights
+  bool initializes = true;   ///< false: the weights and buffers are zero until the caller sets them
   /// @endcond
   bool shared_init = true;      ///< all workers start from the same weights
   bool trains = true;           ///< false: evaluation only, without gradients or optimizer state

@@ -7,6 +7,7 @@
 #include <tuple>
 
 #include "algorithms/metrics/classifier.h"
+#include "datasets/float_samples.h"
 #include "datasets/raw_split.h"
 #include "engine/random.h"
 #include "tools/audit/nearest_neighbors.h"

@@ -4,6 +4,7 @@
 
 #include "algorithms/metrics/classifier.h"
 #include "algorithms/metrics/student.h"
+#include "datasets/float_samples.h"
 #include "tools/audit/downscale.h"
 
 namespace agon {
@@ -148,12 +149,6 @@ Predictions Predictor::predict(const Dataset& images) const {
   if (!result.class_fit.empty()) result.accuracy = PatientScores::accuracy(result.labels, data);
   result.dice = dice_scores(patients);
   return result;
-}
-
-void write_network_input(const Dataset& data, int64_t index, float* x) {
-  const uint8_t* from = data.images() + index * data.values_per_item();
-  for (int64_t c = 0, C = data.channels(), area = data.height() * data.width(); c < C; ++c)
-    for (int64_t p = 0; p < area; ++p) x[p * C + c] = *from++ / 127.5f - 1;
 }
 
 }  // namespace agon

@@ -44,7 +44,4 @@ struct Predictor {
   Predictions predict(const Dataset& images) const;
 };
 
-/// Writes image number `index` of `data` as the networks take it: `x` [H, W, C] in [-1, 1].
-void write_network_input(const Dataset& data, int64_t index, float* x);
-
 }  // namespace agon

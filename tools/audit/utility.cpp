@@ -5,6 +5,7 @@
 #include <set>
 
 #include "algorithms/metrics/classifier.h"
+#include "datasets/float_samples.h"
 #include "datasets/masks.h"
 
 namespace agon {

@@ -75,16 +75,8 @@ std::vector<std::vector<float>> load_targets(const std::string& path, const Samp
   if (!data || Shape{data->height(), data->width(), data->channels()} != spec.sample)
     fail(ErrorCode::kData, "expected images of {} in {}, found {}", spec.sample.text(), path,
          data ? Shape{data->height(), data->width(), data->channels()}.text() : "a generator");
-  const int64_t size = spec.sample.size();
-  const int64_t area = height * width;
   std::vector<std::vector<float>> targets(data->count(), zeros);
-  for (int64_t i = 0; i < data->count() * size; ++i) {  // from [N, C, H, W] to [N][H, W, C]
-    const int64_t image = i / size;
-    const int64_t channel = i % size / area;
-    const int64_t pixel = i % area;
-    targets[image][pixel * channels + channel] =
-        data->is_float() ? data->floats()[i] : static_cast<float>(data->images()[i]) / 127.5f - 1;
-  }
+  for (int64_t i = 0; i < data->count(); ++i) write_network_input(*data, i, targets[i].data());
   return targets;
 }
 

@@ -69,7 +69,7 @@ BatchedModel::BatchedModel(std::shared_ptr<Device> device, std::shared_ptr<const
   // Frozen parameters are shared between models, so only the first model counts their memory.
   if (frozen_.use_count() == 1) memory_.weights += network_->frozen() * static_cast<int64_t>(sizeof(float));
   optimizer_ = std::make_unique<Optimizer>(*this, options.optimizer);
-  if (!device_->holds_data()) return;
+  if (!device_->holds_data() || !options.initializes) return;
   std::vector<float> weights, state;
   for (int64_t r = 0; r < replicas_; ++r) {
     if (r == 0 || !options.shared_init) {
