@@ -72,7 +72,8 @@ Projector::Projector(std::shared_ptr<Device> device, Generator& generator, const
                      std::shared_ptr<const Network> features, uint64_t seed)
     : device_(std::move(device)),
       spec_(generator.spec()),
-      model_(device_, spec_.network, {.intra_op = true, .trains = false, .differentiable = true}) {
+      model_(device_, spec_.network,
+             {.intra_op = true, .initializes = false, .trains = false, .differentiable = true}) {
   if (generator.members() > 1 || spec_.latent == 0 || spec_.condition_channels > 0)
     fail(ErrorCode::kUsage, "expected a generator whose samples follow from a latent vector, but this one {}",
          generator.members() > 1 ? "is a mixture of several" : "takes an image as its condition");

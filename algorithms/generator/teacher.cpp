@@ -30,7 +30,7 @@ Teacher::Teacher(std::shared_ptr<Device> device, const SupervisedTask& task, Gen
     : task_(task),
       weights_(std::move(weights)),
       model_(std::move(device), network ? std::move(network) : task.network("teacher"),
-             {.intra_op = true, .trains = false}) {
+             {.intra_op = true, .initializes = false, .trains = false}) {
   if (!weights_.is_finite())
     throw Diverged("training diverged: a weight of the teacher is NaN or infinite; start again with teacher.steps=0");
   model_.set_replica(0, weights_.weights, weights_.state);

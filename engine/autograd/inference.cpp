@@ -35,8 +35,8 @@ class StandaloneTape final : public Tape {
 
 Model standalone_model(const std::shared_ptr<Device>& device, std::shared_ptr<const Network> network,
                        const GeneratorWeights& weights) {
-  auto batched =
-      std::make_unique<BatchedModel>(device, std::move(network), ModelOptions{.intra_op = true, .trains = false});
+  auto batched = std::make_unique<BatchedModel>(device, std::move(network),
+                                                ModelOptions{.intra_op = true, .initializes = false, .trains = false});
   batched->set_replica(0, weights.weights, weights.state);
   batched->fix_weights();
   const Model model(StandaloneTape::of(device), *batched);
