@@ -1,7 +1,5 @@
 #include "datasets/sample_buffer.h"
 
-#include <sys/resource.h>
-
 #include <algorithm>
 #include <atomic>
 #include <cstdlib>
@@ -36,10 +34,7 @@ SampleBuffer::SampleBuffer(size_t size) : data_(allocate_samples(size)), size_(s
 
 bool SampleBuffer::fits_in_memory(size_t size) {
   if (size < kMinBytesOnDisk) return true;
-  rlimit limit{RLIM_INFINITY, RLIM_INFINITY};
-  getrlimit(RLIMIT_DATA, &limit);
-  static const auto memory = static_cast<size_t>(available_memory());
-  const size_t budget = std::min<size_t>({kMaxBytesOnHeap, limit.rlim_cur / 4, memory / 4});
+  const size_t budget = std::min<size_t>(kMaxBytesOnHeap, available_memory() / 4);
   return size <= budget && sample_bytes_on_heap <= budget - size;
 }
 

@@ -3,6 +3,7 @@
 // The cores and the memory that this process may use. Header-only, because the CPU backend and the parsers need it.
 
 #include <sched.h>
+#include <sys/resource.h>
 #include <unistd.h>
 
 #include <algorithm>
@@ -82,15 +83,23 @@ inline double cpu_quota(const std::string& proc = "/proc/self") {
   });
 }
 
+/// Returns this process's limit on a `resource` of getrlimit(), which is about 2^64 if there is none.
+inline double process_limit(int resource) {
+  rlimit limit{RLIM_INFINITY, RLIM_INFINITY};
+  getrlimit(resource, &limit);
+  return static_cast<double>(limit.rlim_cur);
+}
+
 /// Returns the bytes of physical memory, or this process's limit if that is less (docker --memory, SLURM's --mem,
-/// systemd's MemoryMax). Memory that is in use is not subtracted.
+/// systemd's MemoryMax, ulimit -v or -d). Memory that is in use is not subtracted.
 inline int64_t available_memory(const std::string& proc = "/proc/self") {
   const double limit = cgroup_limit(proc, "memory", [](const std::filesystem::path& folder, bool v2) {
     double bytes = 0;  // no limit is "max" in v2 and almost 2^63 in v1
     std::ifstream(folder / (v2 ? "memory.max" : "memory.limit_in_bytes")) >> bytes;
     return bytes;
   });
-  return static_cast<int64_t>(std::min(limit, static_cast<double>(sysconf(_SC_PHYS_PAGES) * sysconf(_SC_PAGESIZE))));
+  const auto physical = static_cast<double>(sysconf(_SC_PHYS_PAGES) * sysconf(_SC_PAGESIZE));
+  return static_cast<int64_t>(std::min({physical, limit, process_limit(RLIMIT_AS), process_limit(RLIMIT_DATA)}));
 }
 
 /// Returns the number of threads that this process can keep busy: the cores in its affinity mask, limited by the CPU

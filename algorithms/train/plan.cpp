@@ -424,9 +424,9 @@ std::string memory_warning(const Settings& settings, const DataShape& data, cons
       flags.push_back(std::move(flag));
   const std::string advice = flags.empty() ? "use smaller networks or images, or more processes"
                                            : fmt::format("pass {}, which fits", format_list(flags, "or"));
-  return fmt::format("in {} process the run needs {:.1f} GiB{}, but {} has {:.1f} GiB; {}", ranks == 1 ? "one" : "each",
+  return fmt::format("in {} process the run needs {:.1f} GiB{}, but {} {:.1f} GiB; {}", ranks == 1 ? "one" : "each",
                      needed / (1 << 30), device.is_gpu() ? "" : " beside its data",
-                     device.is_gpu() ? "the GPU" : "this machine", available / (1 << 30), advice);
+                     device.is_gpu() ? "the GPU has" : "it may use only", available / (1 << 30), advice);
 }
 
 void warn_about_memory(const Settings& settings, const DataShape& data, const Communicator& processes) {

@@ -3,7 +3,6 @@
 #include <sys/resource.h>
 #include <sys/statvfs.h>
 
-#include <algorithm>
 #include <filesystem>
 
 #include "engine/io/files.h"
@@ -12,13 +11,6 @@
 
 namespace agon {
 namespace {
-
-/// Returns this process's limit on a `resource` of getrlimit(), which is about 2^64 if there is none.
-double process_limit(int resource) {
-  rlimit limit{RLIM_INFINITY, RLIM_INFINITY};
-  getrlimit(resource, &limit);
-  return static_cast<double>(limit.rlim_cur);
-}
 
 /// Returns `path` if it exists, and else its nearest ancestor that does.
 std::filesystem::path existing_part(const std::string& path) {
@@ -51,8 +43,7 @@ void check_disk_room(const std::string& path, const DiskNeed& need) {
 }
 
 void check_memory_room(double bytes, const std::string& contents, const std::string& advice) {
-  const double limit =
-      std::min({static_cast<double>(available_memory()), process_limit(RLIMIT_AS), process_limit(RLIMIT_DATA)});
+  const auto limit = static_cast<double>(available_memory());
   if (bytes > limit)
     fail(ErrorCode::kUsage, "{} need {:.1f} GB of memory, but this process may use only {:.1f} GB; {}", contents,
          bytes / 1e9, limit / 1e9, advice);
