@@ -17,6 +17,7 @@
 #include "engine/distributed/screening.h"
 #include "engine/distributed/training_loop.h"
 #include "engine/diverged.h"
+#include "engine/host_view.h"
 #include "engine/io/checksum.h"
 #include "engine/io/files.h"
 #include "engine/io/safetensors.h"
@@ -33,18 +34,16 @@ namespace fs = std::filesystem;
 void stream_floats(const World& world, const float* from, int64_t count, const std::string& what,
                    const SafetensorsWriter::Sink& sink) {
   constexpr int64_t kChunk = 1 << 18;
-  std::vector<float> chunk(std::min(count, kChunk));
   for (int64_t begin = 0; begin < count; begin += kChunk) {
-    const auto n = static_cast<size_t>(std::min(kChunk, count - begin));
-    world.device().download(chunk.data(), from + begin, n * sizeof(float));
+    const HostView chunk(world.device(), from + begin, std::min(kChunk, count - begin));
     int is_invalid = 0;  // A loop without an early exit vectorizes.
-    for (size_t i = 0; i < n; ++i) is_invalid |= std::isfinite(chunk[i]) ? 0 : 1;
+    for (const float value : chunk.values()) is_invalid |= std::isfinite(value) ? 0 : 1;
     if (is_invalid)
       throw Diverged(
           "training diverged: a value in {} is NaN or infinite at iteration {}; no checkpoint "
           "was written, and earlier ones are intact",
           what, world.iteration());
-    sink(chunk.data(), n * sizeof(float));
+    sink(chunk.values().data(), chunk.values().size_bytes());
   }
 }
 

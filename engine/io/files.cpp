@@ -169,9 +169,10 @@ int sync_path(const std::string& path) {
   return error;
 }
 
-/// Flushes `folder` and everything below it to disk. Returns errno, or 0 on success. Unlike syncfs(), it does not wait
-/// for the files of other programs. Many threads wait at once, so that one flush of the disk serves many files.
-int sync_tree(const std::string& folder) {
+/// Flushes `folder` and the about `files` files below it to disk. Returns errno, or 0 on success. Unlike syncfs(), it
+/// does not wait for the files of other programs. Many threads wait at once, so that one flush of the disk serves many
+/// files.
+int sync_tree(const std::string& folder, size_t files) {
   constexpr size_t kMaxThreads = 64;
   constexpr size_t kFilesPerThread = 16;  // at least
   std::error_code error;
@@ -188,7 +189,6 @@ int sync_tree(const std::string& folder) {
     if (failure != 0) error.assign(failure, std::generic_category());
     return true;
   };
-  const size_t files = for_each_file(folder, [](const std::string&, const std::string&) {});
   const auto sync_rest = [&] {
     while (sync_next()) continue;
   };
@@ -462,6 +462,7 @@ void AtomicFileGroup::write(const std::string& name, std::string_view contents) 
   int error = file < 0 ? errno : write_all(file, contents.data(), contents.size());
   if (file >= 0 && close(file) != 0 && error == 0) error = errno;
   if (error != 0) fail_to_write(error, "cannot write {}/{}: {}; nothing was changed", folder_, name, reason(error));
+  ++written_;
 }
 
 void AtomicFileGroup::commit() {
@@ -473,7 +474,7 @@ void AtomicFileGroup::commit() {
     check(rename((hidden_ + kCallersFiles + name).c_str(), (hidden_ + "/" + name).c_str()) == 0 ? 0 : errno);
   std::error_code error;
   std::filesystem::remove_all(hidden_ + kCallersFiles, error);
-  check(error ? error.value() : sync_tree(hidden_));
+  check(error ? error.value() : sync_tree(hidden_, names_.size() + written_));
   // Programs that take no lock may have written into the folder meanwhile.
   OutputCheck::repeat(folder_);
   const int64_t files = for_each_file(hidden_, [&](const std::string&, const std::string& name) {

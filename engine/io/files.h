@@ -1,5 +1,6 @@
 #pragma once
 
+#include <atomic>
 #include <cstddef>
 #include <cstdint>
 #include <functional>
@@ -146,7 +147,8 @@ class AtomicFileGroup {
 
  private:
   std::string folder_, hidden_;
-  std::set<std::string> names_;
+  std::set<std::string> names_;      // of path()
+  std::atomic<size_t> written_ = 0;  // calls of write()
   int lock_ = -1;
   bool is_new_folder_ = false;  // the group has created it
 };
