@@ -6,6 +6,7 @@ import hashlib
 import http.server
 import os
 import random
+import socket
 import ssl
 import subprocess
 import sys
@@ -260,6 +261,13 @@ class Failures(Case):
         for offline in {"HF_HUB_OFFLINE": "1"}, {"HF_ENDPOINT": f"http://127.0.0.1:{reserve_port()}", "HF_HUB_CACHE": "file/cache"}:
             done = run("plan", **offline)
             self.assertEqual((done.returncode, done.stderr.count("without a pretrained backbone")), (0, 1), done.stderr)
+
+    def test_a_start_that_is_stopped_in_a_download_advises_no_resume(self):
+        silent = self.enterContext(socket.create_server(("127.0.0.1", 0)))
+        command = ["timeout", "3", AGON, "train", "--data", "strokes", "--set", "data.size=32", "--out", "run"]
+        done = self.run_at_home("home", command, HF_ENDPOINT=f"http://127.0.0.1:{silent.getsockname()[1]}", HF_HUB_ETAG_TIMEOUT="60")
+        self.assertIn("there is no checkpoint yet; repeat the command", done.stderr)
+        self.assertFalse((self.folder / "home/run/config.toml").exists())
 
     def test_only_a_download_loads_libcurl(self):
         self.assertNotIn("libcurl", self.run_at_home("home", [AGON, "plan", "md-gan-ring-mlp"], LD_DEBUG="files").stderr)

@@ -82,7 +82,7 @@ void wait_until_stalled(std::chrono::milliseconds timeout) {
 /// Watchdog thread: waits for a stop request, then aborts all ranks unless the run stops in time. No cleanup is needed,
 /// because a run can be killed at any moment and resumed from its last checkpoint.
 /// `print_result` prints the result of that checkpoint, and returns false if there is none.
-void enforce_stop_timeout(const std::string& resume_hint, const std::function<bool()>& print_result) {
+void enforce_stop_timeout(const std::function<std::string()>& advice, const std::function<bool()>& print_result) {
   using namespace std::chrono_literals;
   while (!terminal().stop) std::this_thread::sleep_for(50ms);
   // Other ranks wait longer, so that rank 0 aborts them if it also received the signal.
@@ -99,7 +99,7 @@ void enforce_stop_timeout(const std::string& resume_hint, const std::function<bo
   }
   report_exit_code(exit_code);
   print_stderr("agon: aborted, because the current iteration, evaluation or startup did not finish in time; {}; {}\n",
-               state, resume_hint);
+               state, advice());
   terminal().processes->abort(exit_code);
 }
 
@@ -141,13 +141,13 @@ std::string with_program_name(std::string text) {
 
 void hide_read_progress() { raise_log_level(LogLevel::kWarning); }
 
-void install_stop_handlers(const std::string& resume_hint, const std::function<bool()>& print_result) {
+void install_stop_handlers(const std::function<std::string()>& advice, const std::function<bool()>& print_result) {
   // Initialize the function-local statics before a signal handler can use them.
   terminal();
   requests();
   is_logging_rank() = terminal().processes->rank() == 0;
   static std::once_flag watchdog_started;  // A server that restarts its run calls this function again.
-  std::call_once(watchdog_started, [&] { std::thread(enforce_stop_timeout, resume_hint, print_result).detach(); });
+  std::call_once(watchdog_started, [&] { std::thread(enforce_stop_timeout, advice, print_result).detach(); });
   std::signal(SIGPIPE, SIG_IGN);  // Keep training if the reader of stderr exits.
   struct sigaction action {};
   action.sa_handler = on_signal;

@@ -39,9 +39,9 @@ void hide_read_progress();
 /// signal exits immediately.
 ///
 /// If the iteration does not finish within a few seconds, the process abandons it, calls `print_result` to report the
-/// last checkpoint's result, prints `resume_hint` and exits. `print_result` returns false if there is no checkpoint;
-/// the exit code is then 4 instead of stopped_exit_code().
-void install_stop_handlers(const std::string& resume_hint, const std::function<bool()>& print_result);
+/// last checkpoint's result, prints the `advice` on how to go on, and exits. `print_result` returns false if there is
+/// no checkpoint; the exit code is then 4 instead of stopped_exit_code().
+void install_stop_handlers(const std::function<std::string()>& advice, const std::function<bool()>& print_result);
 
 /// Returns the exit code of a run that a signal has stopped: 128 + its number.
 int stopped_exit_code();

@@ -40,7 +40,11 @@ void run_training(const TrainArguments& arguments, bool as_json, const std::func
   const bool prints_json = as_json && terminal().processes->rank() == 0;
   terminal().on_waiting = reset_stop_handlers;
   terminal().on_stoppable = [prints_json](const std::string& folder) {
-    install_stop_handlers(terminal().resume_hint(folder), [prints_json, summary = Folder(folder) / "summary.json"] {
+    const auto advice = [hint = terminal().resume_hint(folder), config = Folder(folder) / "config.toml"] {
+      std::error_code ignored;
+      return std::filesystem::exists(config, ignored) ? hint : "repeat the command to start again";
+    };
+    install_stop_handlers(advice, [prints_json, summary = Folder(folder) / "summary.json"] {
       return print_checkpoint_summary(summary, prints_json);
     });
   };

@@ -461,7 +461,7 @@ void sweep(SweepArguments arguments) {
         check_run(swept.settings, data, arguments.plan, is_new);
       });
   if (arguments.plan) return print_plan(runs, arguments.json);
-  install_stop_handlers(kResumeHint, [] { return true; });  // Finished runs remain valid.
+  install_stop_handlers([] { return kResumeHint; }, [] { return true; });  // Finished runs remain valid.
   if (!train_all(sweep, runs, data, arguments.quiet)) {
     print_stderr("interrupted, checkpoint saved; {}\n", kResumeHint);
     throw CLI::RuntimeError(stopped_exit_code());
