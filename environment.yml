@@ -30,7 +30,6 @@ dependencies:
   - libjpeg-turbo
   - libpng
   - libprotobuf
-  - libsodium
   - libtiff>=4.5
   - libutf8proc
   - libzip

@@ -9,6 +9,7 @@
 #include "algorithms/metrics/classifier.h"
 #include "datasets/float_samples.h"
 #include "datasets/image/image.h"
+#include "engine/host_view.h"
 #include "engine/io/checksum.h"
 #include "engine/io/safetensors.h"
 #include "engine/nn/graph/init.h"
@@ -287,10 +288,12 @@ void FeatureExtractor::set_image_shape(const Shape& images) {
 }
 
 std::string FeatureExtractor::hash() const {
-  const std::vector<float> weights = card_.pretrained ? model_->network().frozen_values() : model_->replica_weights(0);
-  if (card_.pretrained)  // The size of the images changes the features, too.
-    return checksum_text(checksum64(weights.data(), weights.size() * sizeof(float)) + card_.input.size());
-  return checksum_text(checksum64(weights.data(), weights.size() * sizeof(float)));
+  const Network& network = model_->network();
+  const HostView weights = card_.pretrained ? HostView(*device_, model_->frozen(), network.frozen())
+                                            : HostView(*device_, model_->weights().data, network.parameters());
+  const uint64_t checksum = checksum64(weights.values().data(), weights.values().size_bytes());
+  // The size of the images changes a pretrained network's features, too.
+  return checksum_text(card_.pretrained ? checksum + card_.input.size() : checksum);
 }
 
 std::vector<int64_t> FeatureExtractor::Output::class_counts() const {

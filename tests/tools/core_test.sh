@@ -5,7 +5,7 @@ core=$(realpath "$1")/bin/agon full=$(realpath "$2")/bin/agon
 scratch=$(mktemp -d)
 trap 'rm -rf "$scratch"' EXIT
 
-if readelf -d "$core" "$1"/lib/*.so | grep -E 'NEEDED.*(grpc|ssl|crypto|sodium|prometheus|gdcm|nifti|tiff|hdf5)'; then exit 1; fi
+if readelf -d "$core" "$1"/lib/*.so | grep -E 'NEEDED.*(grpc|ssl|crypto|prometheus|gdcm|nifti|tiff|hdf5)'; then exit 1; fi
 cd "$scratch"
 
 "$full" data synth strokes strokes.safetensors --count 300

@@ -229,7 +229,7 @@ class OwnLoopTest(Example, unittest.TestCase):
     def test_links_the_engine_alone(self):
         libraries = subprocess.check_output(["ldd", BUILD / "bin/own_loop"], text=True)
         self.assertIn("libagon_engine.so", libraries)
-        self.assertNotRegex(libraries, r"libagon\.so|libsodium|libssl|libcrypto|libgrpc|libarchive|libjpeg|libpng")
+        self.assertNotRegex(libraries, r"libagon\.so|libssl|libcrypto|libgrpc|libarchive|libjpeg|libpng")
 
 
 class DcganTest(Example, unittest.TestCase):

@@ -38,7 +38,7 @@ packages_of() {
   case "$1" in
     compiler) echo g++ ca-certificates ;;  # for the headers of the C library, and as the host compiler of nvcc
     build) echo ninja-build g++ libdnnl-dev libeigen3-dev libcli11-dev libtomlplusplus-dev nlohmann-json3-dev \
-      libfmt-dev libspdlog-dev zlib1g-dev libjpeg-dev libpng-dev libarchive-dev libzip-dev libxxhash-dev libsodium-dev \
+      libfmt-dev libspdlog-dev zlib1g-dev libjpeg-dev libpng-dev libarchive-dev libzip-dev libxxhash-dev \
       libutf8proc-dev libstb-dev libtiff-dev libwebp-dev libgdcm-dev libnifti2-dev libniftiio-dev libhdf5-dev \
       libbenchmark-dev libopenmpi-dev openmpi-bin libgrpc++-dev libprotobuf-dev protobuf-compiler libssl-dev openssl \
       prometheus-cpp-dev libcurl4-openssl-dev ca-certificates ;;
