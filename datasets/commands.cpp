@@ -29,9 +29,31 @@ namespace {
 namespace fs = std::filesystem;
 
 constexpr int64_t kMaxPreviewClasses = 64;
+constexpr int64_t kUnlabeledPreviews = 256;
 
-std::string shape_text(const Dataset& data) {
-  return fmt::format("{} x {} x {}", data.channels(), data.height(), data.width());
+std::string shape_text(const Shape& shape) {
+  return fmt::format("{} x {} x {}", shape.channels, shape.height, shape.width);
+}
+
+std::string shape_text(const Dataset& data) { return shape_text(Shape{data.height(), data.width(), data.channels()}); }
+
+/// Returns the line of overview(), which begins with the `counts` of samples.
+std::string overview_line(const std::string& counts, const Schema& schema, const std::vector<int32_t>& train_labels,
+                          const std::vector<int32_t>& test_labels) {
+  constexpr int64_t kMaxClasses = 50;
+  std::string splits = fmt::format("{} samples of {}", counts, shape_text(schema.sample));
+  if (!schema.annotations.mask_values.empty()) splits += " with masks";
+  if (schema.conditions) splits += " with conditions of " + shape_text(*schema.conditions);
+  if (schema.classes == 0) return splits + ", without labels";
+  std::vector<std::string> classes;
+  for (int32_t c = 0; c < std::min(schema.classes, kMaxClasses); ++c)
+    classes.push_back(fmt::format("{} ({}{})",
+                                  c < std::ssize(schema.class_names) ? schema.class_names[c] : std::to_string(c),
+                                  std::ranges::count(train_labels, c),
+                                  test_labels.empty() ? "" : fmt::format(" + {}", std::ranges::count(test_labels, c))));
+  if (schema.classes > kMaxClasses) classes.push_back(fmt::format("{} more", schema.classes - kMaxClasses));
+  return fmt::format("{} in {} class{}: {}", splits, schema.classes, schema.classes == 1 ? "" : "es",
+                     format_list(classes));
 }
 
 /// Returns a line with the size, shape, type and checksum of `data`, which is the split called `split`.
@@ -191,19 +213,15 @@ void preview_classes(const Dataset& data, const std::string& path, int64_t per_c
                                    {.columns = per_class}));
 }
 
-/// Returns the first `per_class` samples of each class, or the first `unlabeled` ones if there are no classes.
-std::vector<int32_t> shown_samples(const Dataset& data, int64_t per_class, int64_t unlabeled) {
+/// Returns the first `per_class` of `count` samples of each class that a preview has a row for, or the first
+/// `unlabeled` ones if there are no `labels`.
+std::vector<int32_t> shown_samples(const std::vector<int32_t>& labels, int64_t count, int64_t per_class,
+                                   int64_t unlabeled) {
   std::vector<int32_t> shown;
-  std::vector<int64_t> taken(data.classes());
-  for (int32_t i = 0; i < data.count(); ++i) {
-    if (data.classes() == 0) {
-      if (i < unlabeled) shown.push_back(i);
-      continue;
-    }
-    int64_t& taken_of_class = taken[data.labels()[i]];
-    if (taken_of_class < per_class) shown.push_back(i);
-    ++taken_of_class;
-  }
+  std::array<int64_t, kMaxPreviewClasses> taken{};
+  for (int32_t i = 0; i < count; ++i)
+    if (labels.empty() ? i < unlabeled : labels[i] < kMaxPreviewClasses && taken[labels[i]]++ < per_class)
+      shown.push_back(i);
   return shown;
 }
 
@@ -273,23 +291,17 @@ std::string count_cell(int64_t count, const std::string& name) {
 }
 
 std::string overview(const DataSource& source) {
-  constexpr int64_t kMaxClasses = 50;
-  const Dataset& train = source.train;
-  std::string splits = fmt::format("{} training and {} test samples of {}", train.count(),
-                                   source.test ? source.test->count() : 0, shape_text(train));
-  if (train.annotations().masks) splits += " with masks";
-  if (train.conditions()) splits += " with conditions of " + shape_text(*train.conditions());
-  if (train.classes() == 0) return splits + ", without labels";
-  const std::vector<int64_t> counts = train.class_counts();
-  const bool has_test_labels = source.test && source.test->classes() > 0;
-  const std::vector<int64_t> tests = has_test_labels ? source.test->class_counts() : std::vector<int64_t>();
-  std::vector<std::string> classes;
-  for (int64_t c = 0; c < std::min(train.classes(), kMaxClasses); ++c)
-    classes.push_back(fmt::format("{} ({}{})", train.class_name(c), counts[c],
-                                  c < std::ssize(tests) ? fmt::format(" + {}", tests[c]) : ""));
-  if (train.classes() > kMaxClasses) classes.push_back(fmt::format("{} more", train.classes() - kMaxClasses));
-  return fmt::format("{} in {} class{}: {}", splits, train.classes(), train.classes() == 1 ? "" : "es",
-                     format_list(classes));
+  const std::string counts =
+      fmt::format("{} training and {} test", source.train.count(), source.test ? source.test->count() : 0);
+  const std::vector<int32_t> none;
+  return overview_line(counts, source.train.schema(), source.train.labels(),
+                       source.test ? source.test->labels() : none);
+}
+
+std::string overview(const RawSplit& train, const std::optional<RawSplit>& test) {
+  if (!test) return overview_line(std::to_string(train.count), train.schema(), train.labels, {});
+  return overview_line(fmt::format("{} training and {} test", train.count, test->count), train.schema(), train.labels,
+                       test->labels);
 }
 
 std::string describe(const DataSource& source) {
@@ -303,25 +315,34 @@ std::string describe(const DataSource& source) {
 }
 
 void preview(const Dataset& data, const std::string& path, int64_t per_class) {
-  constexpr int64_t kUnlabeled = 256, kPoints = 2000;
+  constexpr int64_t kPoints = 2000;
   if (per_class < 1) fail(ErrorCode::kUsage, "expected at least one image to preview");
   if (!path.ends_with(".png")) fail(ErrorCode::kUsage, "expected a preview file name that ends in .png, got {}", path);
   // Pairs, masks, floats and multi-band images are first rendered as plain images, and then previewed as such.
   if (data.conditions()) {
     const int64_t pairs = std::clamp<int64_t>(kMaxGridSide / (4 * data.width()), 1, (per_class + 1) / 2);
-    return preview(pairs_side_by_side(data, shown_samples(data, pairs, pairs * pairs)), path, pairs);
+    return preview(pairs_side_by_side(data, shown_samples(data.labels(), data.count(), pairs, pairs * pairs)), path,
+                   pairs);
   }
   if (data.annotations().masks) return preview(overlay_masks(quantize(data)), path, per_class);
   if (data.is_points()) {
     write_png(path, scatter_plot(plane_coordinates(data, kPoints), data));
   } else if (data.is_float() || !data.pixel_info().is_color_or_gray(data.channels())) {
-    preview(plot_samples(data, shown_samples(data, per_class, kUnlabeled)), path, per_class);
+    preview(plot_samples(data, shown_samples(data.labels(), data.count(), per_class, kUnlabeledPreviews)), path,
+            per_class);
   } else if (data.classes() > 0) {
     preview_classes(data, path, per_class);
   } else {
-    write_png(path, make_grid_planar(data.images(), std::min(data.count(), kUnlabeled), data.channels(), data.height(),
-                                     data.width()));
+    write_png(path, make_grid_planar(data.images(), std::min(data.count(), kUnlabeledPreviews), data.channels(),
+                                     data.height(), data.width()));
   }
+}
+
+void preview(const RawSplit& split, const std::string& path, int64_t per_class) {
+  const bool may_be_points = split.is_float() && split.shape().flat();
+  if (may_be_points) return preview(in_memory(split), path, per_class);
+  preview(in_memory(subset(split, shown_samples(split.labels, split.count, per_class, kUnlabeledPreviews))), path,
+          per_class);
 }
 
 std::string split(const Dataset& data, const std::string& folder, int64_t workers, const PartitionOptions& options) {

@@ -2,16 +2,19 @@
 #pragma once
 
 #include <cstdint>
+#include <optional>
 #include <string>
 
 #include "datasets/dataset.h"
 #include "datasets/finding.h"
 #include "datasets/partition/partition.h"
+#include "datasets/raw_split.h"
 
 namespace agon {
 
 /// Returns the splits and the classes with their counts, on one line.
 std::string overview(const DataSource& source);
+std::string overview(const RawSplit& train, const std::optional<RawSplit>& test);
 
 /// Returns a readable summary: sizes, checksums, classes with their counts, notes, and warnings about duplicates,
 /// constant images, and images in both splits.
@@ -21,6 +24,8 @@ std::string describe(const DataSource& source);
 /// A condition is drawn to the left of its image.
 /// Throws Error(kUsage) for invalid arguments.
 void preview(const Dataset& data, const std::string& path, int64_t per_class = 16);
+/// Works like the overload above, and decodes only the samples that it shows.
+void preview(const RawSplit& split, const std::string& path, int64_t per_class = 16);
 
 /// Partitions the data and writes one packed file per worker (worker-0.safetensors, ...) into `folder`. Writes nothing
 /// if `folder` is "". Returns a table of each worker's class counts. Throws like partition().

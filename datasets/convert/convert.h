@@ -44,6 +44,10 @@ DataSource load_with_test(const SourceFiles& files, uint64_t seed, const ReadOpt
 /// nullopt for a packed file of float samples, or one whose samples or classes `options` would change.
 std::optional<RawSplit> training_split(const SourceFiles& files, const ReadOptions& options = {});
 
+/// Lists a dataset like read_raw(), and holds nothing out. Returns nullopt for a built-in dataset or a packed file,
+/// which need no decoding.
+std::optional<RawSource> read_unless_packed(const SourceFiles& files, const ReadOptions& options);
+
 /// Loads the site at `path`: a dataset for one worker, or a folder with one packed file per worker, as `agon data
 /// split` writes it. `name` defaults to the name of the file or folder. Throws Error(kData) like load_data().
 Site load_site(const std::string& path, std::string name = "", ReadOptions options = {});

@@ -79,6 +79,15 @@ std::optional<RawSplit> training_split(const SourceFiles& files, const ReadOptio
   return fs::exists(test_sibling(path)) ? unpacked(packed) : hold_out({.train = unpacked(packed)}, options).train;
 }
 
+std::optional<RawSource> read_unless_packed(const SourceFiles& files, const ReadOptions& options) {
+  const std::string path = files.path().string();
+  if (std::ranges::contains(synthetic_names(), path)) return std::nullopt;
+  finish_replacing(path);
+  check_exists(path);
+  if (is_packed_file(path, options)) return std::nullopt;
+  return read_raw(files, options);
+}
+
 DataSource load_data(const std::string& path_or_name, uint64_t seed) { return load_data(path_or_name, seed, {}); }
 
 DataSource load_data(const SourceFiles& files, uint64_t seed, const ReadOptions& options) {

@@ -39,10 +39,13 @@ Image lay_out(const uint8_t* images, int64_t count, const ImageLayout& from, con
     const uint8_t* image = images + i * height * width * channels;
     const int64_t top = border + i / columns * (height * scale + border);
     const int64_t left = border + i % columns * (width * scale + border);
-    for (int64_t y = 0; y < height * scale; ++y)
-      for (int64_t x = 0; x < width * scale; ++x)
-        for (int64_t c = 0; c < channels; ++c)
-          grid.pixels[((top + y) * grid.width + left + x) * channels + c] = image[from.at(y / scale, x / scale, c)];
+    for (int64_t y = 0; y < height * scale; ++y) {
+      uint8_t* to = &grid.pixels[((top + y) * grid.width + left) * channels];
+      const int64_t row = y / scale;
+      for (int64_t x = 0; x < width; ++x)
+        for (int64_t copy = 0; copy < scale; ++copy)
+          for (int64_t c = 0; c < channels; ++c) *to++ = image[from.at(row, x, c)];
+    }
   }
   return grid;
 }

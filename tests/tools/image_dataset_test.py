@@ -63,6 +63,19 @@ class ImageDatasetTest(unittest.TestCase):
         self.notes = " ".join(one["text"] for one in json.loads(metadata.get("findings", "[]")) if one["kind"] != "layout_name")
         return images
 
+    def test_a_preview_decodes_only_the_images_that_it_shows(self):
+        for label, count in ("a", 40), ("b", 3):
+            for i in range(count):
+                put(f"in/{label}/{i:02}.png", self.noise(16, 16, 3))
+        self.convert("in --hold-out no")
+        self.agon("data preview out.safetensors packed.png --hold-out no")
+        self.assertRegex(self.agon("data preview in split.png --hold-out yes"), r"training and [1-9]\d* test")
+        last = pathlib.Path("in/a/39.png")
+        last.write_bytes(last.read_bytes()[:-200])
+        self.assertIn("43 samples of 3 x 16 x 16 in 2 classes: a (40) and b (3)", self.agon("data preview in folder.png"))
+        np.testing.assert_array_equal(Image.open("folder.png"), Image.open("packed.png"))
+        self.assertIn("39.png", self.agon("data info in", 3))
+
     def test_large_jpegs_shrink_while_they_are_decoded(self):
         os.mkdir("in")
         for i in range(32):  # every orientation and reduction, with partial blocks at the edges

@@ -368,6 +368,11 @@ DataSource open_dataset(const std::string& name, const ReadOptions& options, uin
   return open_files(name, files_of(name), options, seed, frontend);
 }
 
+std::optional<RawSource> open_undecoded(const std::string& name, const ReadOptions& options) {
+  require_data_path(name);
+  return read_unless_packed(files_of(name), options);
+}
+
 std::optional<DataSource> find_dataset(const std::string& name, const ReadOptions& options, uint64_t seed,
                                        const Frontend& frontend) {
   if (name.empty()) return std::nullopt;

@@ -85,6 +85,9 @@ std::string require_data_path(const std::string& name);
 DataSource open_dataset(const std::string& name, const ReadOptions& options, uint64_t seed = 1,
                         const Frontend& frontend = {});
 
+/// Finds a dataset like open_dataset(), and applies read_unless_packed() to it.
+std::optional<RawSource> open_undecoded(const std::string& name, const ReadOptions& options);
+
 /// Works like open_dataset(), but returns nullopt for an empty name or a bare name that is not found.
 std::optional<DataSource> find_dataset(const std::string& name, const ReadOptions& options = {}, uint64_t seed = 1,
                                        const Frontend& frontend = {});

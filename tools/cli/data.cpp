@@ -159,6 +159,18 @@ void add_data_info(CLI::App& data) {
   });
 }
 
+/// Writes the preview of the dataset `name` to `path`, and returns its overview().
+std::string write_preview(const std::string& name, const ReadOptions& options, const std::string& path) {
+  const bool needs_all_images = options.hold_out == true;  // They decide which ones are held out.
+  if (const std::optional<RawSource> raw = needs_all_images ? std::nullopt : open_undecoded(name, options)) {
+    preview(raw->train, path);
+    return overview(raw->train, raw->test);
+  }
+  const DataSource source = open_dataset(name, options);
+  preview(source.train, path);
+  return overview(source);
+}
+
 void add_preview(CLI::App& data) {
   struct Arguments {
     std::string source, out;
@@ -174,9 +186,9 @@ void add_preview(CLI::App& data) {
   add_force_flag(*command);
   command->callback([arguments] {
     const OutputCheck check = check_may_replace(arguments->out, terminal(), {arguments->source});
-    const DataSource source = open_dataset(arguments->source, options_to_inspect(arguments->assignments));
-    preview(source.train, arguments->out);
-    print_stdout("{}\nwrote {}\n", overview(source), arguments->out);
+    const std::string text =
+        write_preview(arguments->source, options_to_inspect(arguments->assignments), arguments->out);
+    print_stdout("{}\nwrote {}\n", text, arguments->out);
   });
 }
 

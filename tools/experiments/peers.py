@@ -234,8 +234,8 @@ def preview(folder: str, out: str, side: int) -> Result:
     Image.preinit()
 
     def draw() -> None:
-        images = all_shrunk([path for row in sorted(pathlib.Path(folder).iterdir()) for path in sorted(row.iterdir())[:10]], side)
-        Image.fromarray(images.reshape(-1, 10, side, side, 3).swapaxes(1, 2).reshape(-1, 10 * side, 3)).save(out, compress_level=1)
+        images = all_shrunk([path for row in sorted(pathlib.Path(folder).iterdir()) for path in sorted(row.iterdir())[:16]], side)
+        Image.fromarray(images.reshape(-1, 16, side, side, 3).swapaxes(1, 2).reshape(-1, 16 * side, 3)).save(out, compress_level=1)
 
     return timed(draw)
 
