@@ -1,6 +1,8 @@
 // End-to-end tests of `agon`: exit codes, error messages, run folders, --json, interruption, kill -9 and full disks.
 #include <sys/mount.h>
 
+#include <ranges>
+
 #include "algorithms/core/options.h"
 #include "datasets/image/image.h"
 #include "engine/io/files.h"
@@ -942,6 +944,17 @@ void expect_no_partial_files(const fs::path& folder) {
     const std::string name = entry.path().filename().string();
     EXPECT_TRUE(name == ".lock" || name.front() != '.') << "a temporary file stayed: " << entry.path();
   }
+}
+
+TEST_F(Cli, ReportOfManyRunsShowsFewEarlierSamples) {
+  ASSERT_EQ(run("agon train md-gan-ring-mlp --iterations 10 --out r1 --set run.sample_every=1").code, 0);
+  for (int i = 2; i <= 20; ++i) fs::copy(folder_ / "r1", folder_ / fmt::format("r{}", i), fs::copy_options::recursive);
+  const auto images_in_report = [&](const std::string& runs) {
+    EXPECT_EQ(run("agon report " + runs + " --force --out page.html").code, 0);
+    return std::ranges::distance(contents(folder_ / "page.html") | std::views::split(std::string_view("<img"))) - 1;
+  };
+  EXPECT_EQ(images_in_report("r1"), 1 + 6);
+  EXPECT_EQ(images_in_report("r[0-9]*"), 20 * (1 + 3));
 }
 
 TEST_F(Cli, FileSizeLimitLeavesNoPartialFiles) {

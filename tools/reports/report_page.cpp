@@ -261,13 +261,12 @@ Html image(const std::string& path, const char* kind) {
       kind, stem.substr(digit), base64(read_text(path)));
 }
 
-/// Shows a run's last grid of samples, and a strip of up to six earlier grids at even intervals.
-Html images(const ReportedRun& run) {
+/// Shows a run's last grid of samples, and a strip of up to `earlier` grids at even intervals.
+Html images(const ReportedRun& run, size_t earlier) {
   const auto& samples = run.record.samples;
   if (samples.empty()) return {};
-  constexpr size_t kSteps = 6;
   std::set<size_t> steps;
-  for (size_t i = 0; i < kSteps; ++i) steps.insert(i * (samples.size() - 1) / kSteps);
+  for (size_t i = 0; i < earlier; ++i) steps.insert(i * (samples.size() - 1) / earlier);
   Html strip;
   for (const size_t step : steps)
     if (step + 1 < samples.size()) strip += image(samples[step], "step");
@@ -470,12 +469,14 @@ std::vector<std::pair<std::string, std::vector<std::string>>> differing_settings
 }
 
 std::string report_page(const std::vector<ReportedRun>& runs) {
+  constexpr size_t kEarlierGridsOfRun = 6;
+  constexpr size_t kEarlierGridsOfPage = 60;  // Grids are most of a page's size.
   std::vector<std::string> labels;
   Html all_statuses, all_images, all_traffic, all_events, configs;
   for (const ReportedRun& run : runs) {
     labels.push_back(run.label);
     all_statuses += status_tables(run);
-    all_images += images(run);
+    all_images += images(run, std::min(kEarlierGridsOfRun, kEarlierGridsOfPage / runs.size()));
     if (run.has_metrics) all_traffic += traffic(run);
     all_events += events(run);
     if (run.record.config.empty()) continue;
