@@ -3,9 +3,12 @@
 
     limits_test.py BUILD [TEST...]     a folder with bin/agon; exit code 77: no Python with Pillow, NumPy and h5py here
 """
+import contextlib
+import http.server
 import io
 import json
 import os
+import re
 import resource
 import runpy
 import struct
@@ -13,6 +16,7 @@ import subprocess
 import sys
 import tarfile
 import tempfile
+import threading
 import unittest
 import zipfile
 import zlib
@@ -36,8 +40,8 @@ REFERENCE = runpy.run_path(str(ROOT / "tools/dev/limits-reference"))
 LIMITS = {limit.name: limit.values()[-1] for limits in REFERENCE["SECTIONS"].values() for limit in limits}
 MEMORY, SECONDS = 400 << 20, 10
 RANDOM = np.random.default_rng(0)
-# These need a server, a site or a trained model, and have no input here.
-NOT_EXCEEDED = {"features", "hub_file", *(limit.name for limit in REFERENCE["SECTIONS"]["Sites"])}
+# These need a program, a server or a site, and have no input here. protocol_test.py and tls_test.py exceed most limits of sites.
+NOT_EXCEEDED = {"metrics", *(limit.name for limit in REFERENCE["SECTIONS"]["Sites"])}
 
 
 class Probe(NamedTuple):
@@ -182,6 +186,59 @@ def statistics(features: int) -> str:
     return sample(32, "--data stats.npz --extractor random").replace("sample", "eval")
 
 
+def wide_extractor(features: int) -> str:
+    layers = [f"interpolate size=1,{features}", "flatten", "linear 2"]
+    subprocess.run([BUILD / "bin/agon", "extractor", "--data", arrays(labels=np.arange(20) % 2).split()[-1], "--epochs", "1", "--out", "good.safetensors"],
+                   check=True, capture_output=True)
+    good = Path("good.safetensors").read_bytes()
+    metadata = json.loads(good[8:8 + struct.unpack_from("<Q", good)[0]])["__metadata__"]
+    metadata = {key: value for key, value in metadata.items() if "checksum" not in key}
+    metadata["card"] = json.dumps({**json.loads(metadata["card"]), "layers": json.dumps(layers)})
+    tensors = {"2.weight": {"dtype": "F32", "shape": [2, features], "data_offsets": [0, 8 * features]},
+               "2.bias": {"dtype": "F32", "shape": [2], "data_offsets": [8 * features, 8 * features + 8]}}
+    put("wide.safetensors", safetensors({"__metadata__": metadata, **tensors}, bytes(8 * features + 8)))
+    return "eval x.npz --data x.npz --extractor wide.safetensors"
+
+
+def many_bands(values: int) -> str:
+    """Returns a command for a TIFF file whose header claims more than this many `values`, in 1,024 bands."""
+    tifffile.imwrite("x.tif", RANDOM.integers(0, 256, (8, 8, 1024), np.uint8), compression="zlib", photometric="minisblack", planarconfig="contig",
+                     metadata=None)
+    with tifffile.TiffFile("x.tif", mode="r+b") as file:
+        for tag, value in ("ImageWidth", 512), ("ImageLength", values // (512 * 1024) + 1), ("RowsPerStrip", 1024):
+            file.pages[0].tags[tag].overwrite(value)
+    return "data info x.tif"
+
+
+def parquet_bomb(_ratio: int) -> str:
+    import pyarrow.parquet
+    cell = {"bytes": image("PNG") + bytes(4 << 20), "path": "0.png"}
+    pyarrow.parquet.write_table(pyarrow.table({"image": [cell] * 10}), "x.parquet", compression="zstd", use_dictionary=False, row_group_size=1)
+    return "data info x.parquet"
+
+
+class EndlessFile(http.server.BaseHTTPRequestHandler):
+    """Serves the file of the model SIZE/NAME with that many zeros, and other files with two."""
+
+    def do_HEAD(self) -> int:
+        _, size, name, *_, file = self.path.split("/")
+        length = int(size) if file == name else 2
+        self.send_response(200)
+        for header, value in ("Content-Length", length), ("X-Repo-Commit", "a" * 40), ("ETag", '"b"'):
+            self.send_header(header, str(value))
+        self.end_headers()
+        return length
+
+    def do_GET(self) -> None:
+        length = self.do_HEAD()
+        with contextlib.suppress(ConnectionError):
+            for first in range(0, length, 1 << 20):
+                self.wfile.write(b"{}".ljust(min(1 << 20, length - first)))
+
+    def log_message(self, *_: object) -> None:
+        pass
+
+
 PROBES = {
     "samples": Probe(lambda n: sample(32, f"--count {n} --out x.npy"), "expected 1 to {:,}"),
     "grid_images": Probe(lambda n: sample(32, f"--count {n} --out x.png"), "at most {:,} images"),
@@ -206,6 +263,11 @@ PROBES = {
     "layer_values": Probe(lambda n: plan_layers(f"{{layer = 'add', inputs = {[0] * n}}}"), "more than {} layers and arguments"),
     "layer_floats": Probe(lambda n: plan_layers("'reshape height=1 width=2 channels=1'", f"'interpolate size={1 << 16},{(n >> 16) + 1}'", "'flatten'"),
                           "too large"),
+    "group_size": Probe(lambda n: plan_layers(f"'minibatch_stddev group_size={n}'"), "expected at most {}"),
+    "one_hot_workers": Probe(lambda n: plan_layers(f"'worker_one_hot workers={n}'"), "at most {} workers"),
+    "auto_side": Probe(lambda n: "plan --data " + put("x.npy", saved(np.save, RANDOM.integers(0, 256, (20, 8, n), np.uint8))) + f" --size 8x{n}", "{}"),
+    "auto_values": Probe(lambda n: "plan --data " + put("x.npy", saved(np.save, RANDOM.random((20, 1, 256, n // 256 + 1), np.float32) * 999)),
+                         "at most {} values"),
     "attributes": Probe(lambda n: arrays(attributes=RANDOM.normal(size=(20, n))), "{}"),
     "mask_classes": Probe(lambda n: arrays(masks=np.arange(20 * 64).reshape(20, 8, 8) % n) + " --mask-classes " + ",".join(map(str, range(n))), "{}"),
     "sample_values": Probe(lambda n: info("x.npy", npy((2, n))), "{}"),
@@ -220,6 +282,8 @@ PROBES = {
     "tiff_ratio": Probe(large_tiff, "impossible", "tiff"),
     "tiff_bands": Probe(lambda n: info("x.tif", saved(tifffile.imwrite, np.zeros((8, 8, n), np.uint8), photometric="minisblack", planarconfig="contig")),
                         "1025", "tiff"),
+    "stack_values": Probe(many_bands, "{} values", "tiff"),
+    "parquet_ratio": Probe(parquet_bomb, "more than {} times its size", "parquet"),
     "archive_ratio": Probe(bomb, "more than {} times its size"),
     "archive_depth": Probe(lambda n: info("x.zip", zip_of({"a/" * n + "0.png": image("PNG")})), "{} folders"),
     "webdataset_fields": Probe(shard, "is no WebDataset shard"),
@@ -231,6 +295,9 @@ PROBES = {
     "safetensors_axes": Probe(lambda n: info("x.safetensors", safetensors({"images": {"dtype": "U8", "shape": [1] * n, "data_offsets": [0, 1]}}, b"\0")),
                               "at most {} sizes"),
     "json_nesting": Probe(lambda n: image_folder(dataset_json='{"labels": null, "x": ' + "[" * (n - 1) + "]" * (n - 1) + "}"), "not valid JSON"),
+    "features": Probe(wide_extractor, "at most {} features"),
+    "hub_file": Probe(lambda n: f"plan md-gan-ring-mlp --download {n}/model.safetensors", "more than {} bytes", "curl"),
+    "hub_config": Probe(lambda n: f"plan md-gan-ring-mlp --download {n}/config.json", "config.json is too large", "curl"),
     "statistics": Probe(statistics, "{}"),
 }
 
@@ -248,15 +315,27 @@ class LimitsTest(unittest.TestCase):
 
     def test_each_limit_is_enforced(self) -> None:
         self.addCleanup(os.chdir, ROOT)
+        hub = self.enterContext(http.server.ThreadingHTTPServer(("127.0.0.1", 0), EndlessFile))
+        threading.Thread(target=hub.serve_forever, daemon=True).start()
+        self.addCleanup(hub.shutdown)
+        environment = {name: value for name, value in os.environ.items() if not name.startswith("HF_")}
+        environment.update(AGON_CACHE="cache", CUDA_VISIBLE_DEVICES="", HF_HOME="hub", HF_ENDPOINT=f"http://127.0.0.1:{hub.server_port}", no_proxy="127.0.0.1")
         for name, probe in PROBES.items():
             if probe.plugin and not (BUILD / f"lib/libagon_{probe.plugin}.so").exists():
                 continue
             with self.subTest(name), tempfile.TemporaryDirectory() as folder:
                 os.chdir(folder)
                 result = subprocess.run([BUILD / "bin/agon", *probe.command(LIMITS[name] + 1).split()], capture_output=True, text=True, timeout=120,
-                                        preexec_fn=cap, env=dict(os.environ, AGON_CACHE="cache", HF_HUB_OFFLINE="1", CUDA_VISIBLE_DEVICES=""))
+                                        preexec_fn=cap, env=environment)
                 self.assertIn(result.returncode, (2, 3), result.stderr)
                 self.assertIn(probe.message.format(LIMITS[name]), result.stderr)
+
+    def test_a_run_beyond_the_cap_is_told_a_batch_that_fits(self) -> None:
+        def warnings(*flags: str) -> str:
+            return subprocess.run([BUILD / "bin/agon", "plan", "md-gan-strokes-mlp", "--device", "cpu", *flags], capture_output=True, text=True, timeout=120,
+                                  preexec_fn=cap, check=True).stderr
+        (advice,) = re.findall(r"may use only 0.4 GiB; pass (--set) (algorithm.batch_size=\d+)", warnings("--set", "algorithm.batch_size=4000"))
+        self.assertNotIn("may use only", warnings(*advice))
 
 
 if __name__ == "__main__":

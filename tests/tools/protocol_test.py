@@ -268,12 +268,14 @@ class HostileSite(Test):
     def test_claims_a_huge_dataset_and_floods_with_checks(self):
         run = Run(self, 2, preset="auto", defaults=["run.threads=1"])
 
-        def check(shape, classes=("x", "y"), count=1000):
-            claim = {"site": "c", "shape": shape, "points": False, "classes": classes, "workers": [[count] * len(classes)]}
+        def check(shape, classes=("x", "y"), count=1000, workers=1):
+            claim = {"site": "c", "shape": shape, "points": False, "classes": classes, "workers": [[count] * len(classes)] * workers}
             return visit(run.port, wire.Join(version=wire.VERSION_CURRENT, name=b"c", metadata=json.dumps(claim).encode()), "accept")
 
         self.assertIn("values in a sample", check([2**31 - 1] * 3))
         self.assertIn("bytes of metadata", check([1, 8, 8], ["x" * 200] * 10000))
+        self.assertIn("32768", check([1, 8, 8], [str(k) for k in range(32769)], count=1))
+        self.assertIn("the server allows 32", check([1, 8, 8], workers=33))
         for channels in 16, 256:
             check([channels, 256, 256], count=10**9)
         peak = pathlib.Path(f"/proc/{run.processes['server'].pid}/status").read_text().split("VmHWM:")[1].split()[0]
