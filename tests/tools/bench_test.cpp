@@ -171,7 +171,7 @@ TEST_F(BenchTest, IterationReportsRooflineAndPlannedMemory) {
 }
 
 TEST_F(BenchTest, TheForecastCountsWhatThePlanDoes) {
-  const std::string settings = "md-gan-mnist-cnn --set world.workers=3 --set algorithm.swap_epochs=0";
+  const std::string settings = "md-gan-mnist-cnn --set world.workers=3 algorithm.swap_epochs=0";
   const auto forecast = [&](const std::string& more) {
     const Outcome outcome = run(kBench + "forecast " + settings + " --json " + more);
     EXPECT_EQ(outcome.code, 0) << outcome.err;

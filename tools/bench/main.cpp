@@ -14,6 +14,7 @@
 #include "kernels/error.h"
 #include "kernels/runtime/home_folder.h"
 #include "kernels/runtime/log.h"
+#include "tools/app/repeated_options.h"
 #include "tools/bench/bench.h"
 
 namespace agon::bench {
@@ -226,7 +227,8 @@ int run(int argc, char** argv, RowOptions& options) {
       "roofline% is the speed relative to the device's measured memory bandwidth and GEMM rate.\n"
       "speedup is the speed relative to oneDNN, cuBLAS, cuDNN or MPI."};
   app.fallthrough()->allow_extras()->require_subcommand(0, 1);
-  app.footer("The options of agon-bench --help, such as --replicas and --precision, may also follow a command.");
+  app.footer(
+      "The options of agon-bench --help, such as --replicas and --precision, may also follow a layer's command.");
   std::string device_name = "all";
   std::vector<std::string> compared_files;
   std::vector<std::string> precisions{"fp32"};
@@ -262,8 +264,10 @@ int run(int argc, char** argv, RowOptions& options) {
   const CLI::App* collectives = add_collectives_command(app, ranks, sizes);
   app.name("agon-bench");
   try {
-    std::vector<std::string> words;  // CLI11 takes them in reverse
-    for (int i = argc - 1; i > 0; --i) words.push_back(with_home_expanded(argv[i]));
+    std::vector<std::string> words;
+    for (int i = 1; i < argc; ++i) words.push_back(with_home_expanded(argv[i]));
+    words = agon::app::with_options_repeated(words);
+    std::ranges::reverse(words);  // as CLI11 takes them
     app.parse(words);
   } catch (const CLI::ParseError& error) {
     if (error.get_exit_code() == 0) return app.exit(error);  // --help

@@ -13,6 +13,7 @@
 #include "engine/text.h"
 #include "kernels/error.h"
 #include "kernels/runtime/home_folder.h"
+#include "tools/app/repeated_options.h"
 #include "tools/cli/commands.h"
 #include "tools/cli/options.h"
 #include "tools/cli/terminal.h"
@@ -155,30 +156,6 @@ void configure_options(CLI::App& command) {
     configure_options(*subcommand);
 }
 
-/// Rewrites `--set a.b=1 c.d=2` as `--set a.b=1 --set c.d=2`, and likewise for --plugin. CLI11 takes only one value per
-/// occurrence, because a positional argument may follow.
-std::vector<std::string> with_options_repeated(const std::vector<std::string>& words) {
-  const auto is_value = [](const std::string& option, const std::string& word) {
-    if (option == "--plugin") return word.ends_with(".so");
-    // An assignment looks like section.key=value. A slash before the equals sign makes the word a path.
-    const size_t equals = word.find('=');
-    return equals != word.npos && word.find('.') < equals && word.find('/') > equals;
-  };
-  std::vector<std::string> rewritten;
-  std::string option;  // The option that may receive more values.
-  for (const std::string& word : words) {
-    const bool has_first_value = !rewritten.empty() && rewritten.back() != option;
-    if (const std::string name = word.substr(0, word.find('=')); name == "--set" || name == "--plugin")
-      option = name;
-    else if (has_first_value && !option.empty() && is_value(option, word))
-      rewritten.push_back(option);
-    else if (has_first_value)
-      option.clear();
-    rewritten.push_back(word);
-  }
-  return rewritten;
-}
-
 /// Adapts the help texts to a user's own training program (see run_program()), which `kind` describes. Removes the
 /// mentions of presets and the examples, and lists the program's own keys.
 void describe_program(CLI::App& program, const AlgorithmKind& kind) {
@@ -261,7 +238,7 @@ CommandRegistration::CommandRegistration(const std::string& name, void (*add)(CL
 int run_command(const std::vector<std::string>& words) {
   CLI::App program;
   add_commands(program);
-  const std::vector<std::string> arguments = with_options_repeated(words);
+  const std::vector<std::string> arguments = app::with_options_repeated(words);
   if (arguments.empty()) {
     print_stdout("{}", program.help());
     return 0;
