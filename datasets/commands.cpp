@@ -28,7 +28,6 @@ namespace {
 
 namespace fs = std::filesystem;
 
-constexpr int64_t kMaxPreviewClasses = 64;
 constexpr int64_t kUnlabeledPreviews = 256;
 
 std::string shape_text(const Shape& shape) {

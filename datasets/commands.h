@@ -20,9 +20,10 @@ std::string overview(const RawSplit& train, const std::optional<RawSplit>& test)
 /// constant images, and images in both splits.
 std::string describe(const DataSource& source);
 
-/// Writes a PNG grid with a row of `per_class` images for each of the first 64 classes, or a scatter plot of points.
-/// A condition is drawn to the left of its image.
-/// Throws Error(kUsage) for invalid arguments.
+constexpr int64_t kMaxPreviewClasses = 64;
+
+/// Writes a PNG grid with a row of `per_class` images for each of the first kMaxPreviewClasses classes, or a scatter
+/// plot of points. A condition is drawn to the left of its image. Throws Error(kUsage) for invalid arguments.
 void preview(const Dataset& data, const std::string& path, int64_t per_class = 16);
 /// Works like the overload above, and decodes only the samples that it shows.
 void preview(const RawSplit& split, const std::string& path, int64_t per_class = 16);

@@ -76,6 +76,10 @@ class ImageDatasetTest(unittest.TestCase):
         np.testing.assert_array_equal(Image.open("folder.png"), Image.open("packed.png"))
         self.assertIn("39.png", self.agon("data info in", 3))
 
+    def test_a_preview_says_which_classes_it_leaves_out(self):
+        np.savez("x.npz", images=self.noise(140, 32, 32), labels=np.arange(140) % 70)
+        self.assertIn("shows the first 64 classes", self.agon("data preview x.npz x.png"))
+
     def test_large_jpegs_shrink_while_they_are_decoded(self):
         os.mkdir("in")
         for i in range(32):  # every orientation and reduction, with partial blocks at the edges

@@ -159,16 +159,19 @@ void add_data_info(CLI::App& data) {
   });
 }
 
-/// Writes the preview of the dataset `name` to `path`, and returns its overview().
+/// Writes the preview of the dataset `name` to `path`, and returns its overview() and what it leaves out.
 std::string write_preview(const std::string& name, const ReadOptions& options, const std::string& path) {
+  const auto note = [](int64_t classes) {
+    return classes > kMaxPreviewClasses ? fmt::format("\nthe grid shows the first {} classes", kMaxPreviewClasses) : "";
+  };
   const bool needs_all_images = options.hold_out == true;  // They decide which ones are held out.
   if (const std::optional<RawSource> raw = needs_all_images ? std::nullopt : open_undecoded(name, options)) {
     preview(raw->train, path);
-    return overview(raw->train, raw->test);
+    return overview(raw->train, raw->test) + note(raw->train.schema().classes);
   }
   const DataSource source = open_dataset(name, options);
   preview(source.train, path);
-  return overview(source);
+  return overview(source) + note(source.train.classes());
 }
 
 void add_preview(CLI::App& data) {
