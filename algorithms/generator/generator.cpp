@@ -9,6 +9,7 @@
 #include "datasets/dataset.h"
 #include "datasets/float_samples.h"
 #include "datasets/image/pixels.h"
+#include "datasets/io/room.h"
 #include "datasets/masks.h"
 #include "engine/diverged.h"
 #include "engine/host_view.h"
@@ -358,6 +359,9 @@ std::vector<uint8_t> Generator::images(const std::vector<int32_t>& labels, uint6
                                        uint64_t iteration, SampleAnnotations* annotations, int64_t first) {
   const size_t max_chunk = chunk_size();
   const size_t size = spec_.sample.size();
+  if (labels.size() > max_chunk)
+    check_memory_room(static_cast<double>(labels.size() * size),
+                      fmt::format("{} samples of {}", labels.size(), spec_.sample.text()), "use fewer samples");
   std::vector<uint8_t> images(labels.size() * size);
   for (size_t begin = 0; begin < labels.size(); begin += max_chunk) {
     const std::vector<int32_t> chunk(

@@ -5,6 +5,7 @@
 #include <vector>
 
 #include "algorithms/train/fingerprint.h"
+#include "datasets/io/room.h"
 #include "engine/checkpoint/own_state_files.h"
 #include "engine/comm/communicator.h"
 #include "kernels/error.h"
@@ -15,6 +16,16 @@ namespace agon {
 bool Checkpointer::is_overdue() const {
   return context_.world().is_server() && enabled() &&
          Clock::now() - last_save_ > std::max<Clock::duration>(std::chrono::minutes(1), 30 * save_duration_);
+}
+
+void Checkpointer::check_room() const {
+  // With several processes, an error of one would have to reach all, as that of save() does.
+  if (folder_.empty() || context_.world().is_distributed()) return;
+  double bytes = 0;
+  for (const auto& [name, model] : context_.world().state().models())
+    for (const BatchedModel::Arena& arena : model->arenas())
+      bytes += static_cast<double>(model->replicas() * arena.count) * sizeof(float);
+  check_disk_room(folder_, {"the models of a checkpoint", "use fewer workers or smaller networks", bytes});
 }
 
 void Checkpointer::save(const nlohmann::json& trainer_state, const std::function<void()>& after_write) {

@@ -409,9 +409,9 @@ std::string memory_warning(const Settings& settings, const DataShape& data, cons
   const double needed = bytes_per_process(settings, data, device, ranks);
   const double available = static_cast<double>(device.is_gpu() ? device.memory : available_memory());
   if (needed <= available) return "";
-  const auto fit = [&](const Settings& changed) {
-    return bytes_per_process(changed, data, device, ranks) <= available;
-  };
+  // The host also holds the program, its threads and the kernels' scratch memory, which the plan does not count.
+  const double target = device.is_gpu() ? available : available / 2;
+  const auto fit = [&](const Settings& changed) { return bytes_per_process(changed, data, device, ranks) <= target; };
   const RunConfig& config = config_of(settings);
   const int64_t workers = config.world.workers;
   std::vector<std::string> flags;
@@ -425,8 +425,9 @@ std::string memory_warning(const Settings& settings, const DataShape& data, cons
   const std::string advice = flags.empty() ? "use smaller networks or images, or more processes"
                                            : fmt::format("pass {}, which fits", format_list(flags, "or"));
   return fmt::format("in {} process the run needs {:.1f} GiB{}, but {} {:.1f} GiB; {}", ranks == 1 ? "one" : "each",
-                     needed / (1 << 30), device.is_gpu() ? "" : " beside its data",
-                     device.is_gpu() ? "the GPU has" : "it may use only", available / (1 << 30), advice);
+                     std::ceil(10 * needed / (1 << 30)) / 10, device.is_gpu() ? "" : " beside its data",
+                     device.is_gpu() ? "the GPU has" : "it may use only", std::floor(10 * available / (1 << 30)) / 10,
+                     advice);
 }
 
 void warn_about_memory(const Settings& settings, const DataShape& data, const Communicator& processes) {

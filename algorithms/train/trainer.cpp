@@ -102,7 +102,10 @@ struct Trainer::Impl {
   /// Prepares the first iteration of a new, resumed or rejoined run.
   void begin() {
     progress.publish_iteration();
-    if (!resumed && iteration() == 0) outputs.initialize();
+    if (!resumed && iteration() == 0) {
+      checkpointer.check_room();
+      outputs.initialize();
+    }
     if (rolled_back)
       membership.roll_back(workers_without_state);
     else if (resumed)

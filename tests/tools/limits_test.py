@@ -331,11 +331,31 @@ class LimitsTest(unittest.TestCase):
                 self.assertIn(probe.message.format(LIMITS[name]), result.stderr)
 
     def test_a_run_beyond_the_cap_is_told_a_batch_that_fits(self) -> None:
-        def warnings(*flags: str) -> str:
-            return subprocess.run([BUILD / "bin/agon", "plan", "md-gan-strokes-mlp", "--device", "cpu", *flags], capture_output=True, text=True, timeout=120,
-                                  preexec_fn=cap, check=True).stderr
-        (advice,) = re.findall(r"may use only 0.4 GiB; pass (--set) (algorithm.batch_size=\d+)", warnings("--set", "algorithm.batch_size=4000"))
-        self.assertNotIn("may use only", warnings(*advice))
+        def agon(*words: str) -> str:
+            done = subprocess.run([BUILD / "bin/agon", *words, "md-gan-strokes-mlp", "--device", "cpu", "--iterations", "2", "--set", "run.evaluate_every=0"],
+                                  capture_output=True, text=True, timeout=120, preexec_fn=cap)
+            self.assertEqual(done.returncode, 0, done.stderr)
+            return done.stderr
+        (advice,) = re.findall(r"may use only 0.3 GiB; pass (--set) (algorithm.batch_size=\d+)", agon("plan", "--set", "algorithm.batch_size=4000"))
+        with tempfile.TemporaryDirectory() as folder:
+            self.assertNotIn("may use only", agon("train", *advice, "--out", folder))
+
+    def test_what_the_flags_show_to_be_too_large_is_refused_first(self) -> None:
+        self.addCleanup(os.chdir, ROOT)
+        os.chdir(self.enterContext(tempfile.TemporaryDirectory()))
+        sample(32, "")
+        np.save("real.npy", RANDOM.integers(0, 256, (200, 32, 32, 3), np.uint8))
+
+        def error(command: str, code: int) -> str:
+            def cap_files() -> None:
+                cap()
+                resource.setrlimit(resource.RLIMIT_FSIZE, (10**7, 10**7))
+            done = subprocess.run([BUILD / "bin/agon", *command.split(), "--device", "cpu"], capture_output=True, text=True, timeout=120, preexec_fn=cap_files)
+            self.assertEqual(done.returncode, code, done.stderr)
+            return done.stderr
+        self.assertIn("use fewer samples", error("eval model --data real.npy --extractor random --samples 200000", 2))
+        self.assertIn("lower --samples", error("audit model --data real.npy --extractor none --samples 200000", 2))
+        self.assertIn("the models of a checkpoint need", error("train md-gan-strokes-mlp --out run --set run.checkpoint_every=0", 4))
 
 
 if __name__ == "__main__":

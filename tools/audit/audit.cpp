@@ -10,6 +10,7 @@
 #include "algorithms/metrics/metrics.h"
 #include "datasets/float_samples.h"
 #include "datasets/held_out.h"
+#include "datasets/io/room.h"
 #include "datasets/partition/partitioner.h"
 #include "datasets/raw_split.h"
 #include "engine/text.h"
@@ -82,6 +83,8 @@ Dataset generate_downscaled(Generator& generator, const std::vector<int32_t>& la
   const SamplingSpec& spec = generator.spec();
   const int64_t count = std::ssize(labels), size = spec.sample.size(), channels = spec.sample.channels;
   const auto report = stage_progress(options, "generating samples");
+  check_memory_room(static_cast<double>(count * downscaler.size()), fmt::format("{} samples", count),
+                    "lower --samples");
   const auto pixels = std::make_shared<std::vector<uint8_t>>(count * downscaler.size());
   std::vector<uint8_t> planes(size);
   SampleAnnotations all_annotations{{.mask_values = spec.annotations.mask_values}};
