@@ -184,7 +184,7 @@ TEST_F(FileFaults, FullDiskStopsASweepWithoutFailingItsRuns) {
   const std::string sweep = "FILE_FAULTS_IN=$PWD/runs agon sweep few.toml --out runs --quiet";
   const Outcome full = run(sweep, {100'000, "small"});
   EXPECT_EQ(full.code, 4) << full.err;
-  EXPECT_NE(full.err.find("No space left"), std::string::npos) << full.err;
+  EXPECT_NE(full.err.find("its disk has only"), std::string::npos) << full.err;
   const Outcome again = run(sweep);
   EXPECT_EQ(again.code, 0) << again.err;
   for (const char* seed : {"1", "2", "3"})
