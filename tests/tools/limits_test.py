@@ -40,7 +40,7 @@ REFERENCE = runpy.run_path(str(ROOT / "tools/dev/limits-reference"))
 LIMITS = {limit.name: limit.values()[-1] for limits in REFERENCE["SECTIONS"].values() for limit in limits}
 MEMORY, SECONDS = 400 << 20, 10
 RANDOM = np.random.default_rng(0)
-# These need a program, a server or a site, and have no input here. protocol_test.py and tls_test.py exceed most limits of sites.
+# These need a program, a server or a site, and have no input here. protocol_test.py and tls_test.py exceed some limits of sites.
 NOT_EXCEEDED = {"metrics", *(limit.name for limit in REFERENCE["SECTIONS"]["Sites"])}
 
 
@@ -217,8 +217,8 @@ def parquet_bomb(_ratio: int) -> str:
     return "data info x.parquet"
 
 
-class EndlessFile(http.server.BaseHTTPRequestHandler):
-    """Serves the file of the model SIZE/NAME with that many zeros, and other files with two."""
+class SizedFiles(http.server.BaseHTTPRequestHandler):
+    """Serves the file NAME of the model SIZE/NAME with SIZE bytes, and its other files with two."""
 
     def do_HEAD(self) -> int:
         _, size, name, *_, file = self.path.split("/")
@@ -315,7 +315,7 @@ class LimitsTest(unittest.TestCase):
 
     def test_each_limit_is_enforced(self) -> None:
         self.addCleanup(os.chdir, ROOT)
-        hub = self.enterContext(http.server.ThreadingHTTPServer(("127.0.0.1", 0), EndlessFile))
+        hub = self.enterContext(http.server.ThreadingHTTPServer(("127.0.0.1", 0), SizedFiles))
         threading.Thread(target=hub.serve_forever, daemon=True).start()
         self.addCleanup(hub.shutdown)
         environment = {name: value for name, value in os.environ.items() if not name.startswith("HF_")}
