@@ -41,7 +41,7 @@ DataSource load_data(const SourceFiles& files, uint64_t seed, const ReadOptions&
 DataSource load_with_test(const SourceFiles& files, uint64_t seed, const ReadOptions& options = {});
 
 /// Returns the training split that a run with `options` would load, without keeping its images in memory. Returns
-/// nullopt for a packed file of float samples, or one whose samples or classes `options` would change.
+/// nullopt for a built-in dataset, a packed file of float samples, or one whose samples or classes `options` change.
 std::optional<RawSplit> training_split(const SourceFiles& files, const ReadOptions& options = {});
 
 /// Lists a dataset like read_raw(), and holds nothing out. Returns nullopt for a built-in dataset or a packed file,

@@ -24,24 +24,27 @@ namespace {
 
 namespace fs = std::filesystem;
 
-void check_exists(const std::string& path) {
+enum class SourceKind { kBuiltIn, kPacked, kRaw };
+
+/// Tells how the dataset `path` is stored, after it has completed an interrupted replacement of its files.
+SourceKind kind_of(const std::string& path, const ReadOptions& options) {
   const std::vector<std::string> names = synthetic_names();
+  if (std::ranges::contains(names, path)) return SourceKind::kBuiltIn;
+  finish_replacing(path);
   std::error_code ignored;
   if (!fs::exists(path, ignored))
     fail(ErrorCode::kData, "there is no file or folder {}, and it is not a built-in dataset ({}); did you mean \"{}\"?",
          path, format_list(names), nearest(path, names));
+  return is_packed_file(path, options) ? SourceKind::kPacked : SourceKind::kRaw;
 }
 
 /// Loads a built-in dataset, a packed file or a dataset in any other format. With --site-column, divides it into sites.
 DataSource read_source(const SourceFiles& files, uint64_t seed, const ReadOptions& options, bool with_test) {
-  const std::string path_or_name = files.path().string();
-  const std::vector<std::string> names = synthetic_names();
-  if (std::find(names.begin(), names.end(), path_or_name) != names.end())
-    return with_options(synthesize(path_or_name, {.seed = seed}), path_or_name, options);
-  check_exists(path_or_name);
-  const fs::path& path = files.path();
+  const std::string path = files.path().string();
+  const SourceKind kind = kind_of(path, options);
+  if (kind == SourceKind::kBuiltIn) return with_options(synthesize(path, {.seed = seed}), path, options);
   DataSource source;
-  if (is_packed_file(path, options)) {
+  if (kind == SourceKind::kPacked) {
     source = with_options(load_packed(path, options, with_test), path, options);
   } else {
     RawSource raw = read_raw(files, options);
@@ -56,7 +59,6 @@ DataSource read_source(const SourceFiles& files, uint64_t seed, const ReadOption
 
 DataSource load(const SourceFiles& files, uint64_t seed, const ReadOptions& options, bool with_test) {
   ReadingReport report(options);
-  finish_replacing(files.path());
   DataSource source = read_source(files, seed, options, with_test);
   ReadingReport::add(source.train.name(), warnings_among(source.train.findings()));
   return source;
@@ -67,9 +69,9 @@ DataSource load(const SourceFiles& files, uint64_t seed, const ReadOptions& opti
 std::optional<RawSplit> training_split(const SourceFiles& files, const ReadOptions& options) {
   const std::string path = files.path().string();
   ReadingReport report(options);
-  finish_replacing(path);
-  check_exists(path);
-  if (!is_packed_file(path, options)) return hold_out(read_raw(files, options), options).train;
+  const SourceKind kind = kind_of(path, options);
+  if (kind == SourceKind::kBuiltIn) return std::nullopt;
+  if (kind == SourceKind::kRaw) return hold_out(read_raw(files, options), options).train;
   const Dataset packed = read_packed(path);
   const bool changes_labels = !options.classes.empty() || options.labels == "none";
   if (packed.is_float() || changes_samples(packed, options) || changes_labels) return std::nullopt;
@@ -80,11 +82,7 @@ std::optional<RawSplit> training_split(const SourceFiles& files, const ReadOptio
 }
 
 std::optional<RawSource> read_unless_packed(const SourceFiles& files, const ReadOptions& options) {
-  const std::string path = files.path().string();
-  if (std::ranges::contains(synthetic_names(), path)) return std::nullopt;
-  finish_replacing(path);
-  check_exists(path);
-  if (is_packed_file(path, options)) return std::nullopt;
+  if (kind_of(files.path().string(), options) != SourceKind::kRaw) return std::nullopt;
   return read_raw(files, options);
 }
 
