@@ -19,12 +19,8 @@ bool Checkpointer::is_overdue() const {
 }
 
 void Checkpointer::check_room() const {
-  // With several processes, an error of one would have to reach all, as that of save() does.
-  if (folder_.empty() || context_.world().is_distributed()) return;
-  double bytes = 0;
-  for (const auto& [name, model] : context_.world().state().models())
-    for (const BatchedModel::Arena& arena : model->arenas())
-      bytes += static_cast<double>(model->replicas() * arena.count) * sizeof(float);
+  if (folder_.empty()) return;
+  const auto bytes = static_cast<double>(checkpoint_model_bytes(context_.world()));
   check_disk_room(folder_, {"the models of a checkpoint", "use fewer workers or smaller networks", bytes});
 }
 

@@ -34,7 +34,7 @@ class Checkpointer {
   /// Makes the next checkpoint overdue at once.
   void make_overdue() { last_save_ = {}; }
 
-  /// Throws like check_disk_room() if a run in one process has no room for the models of one checkpoint.
+  /// Throws like check_disk_room() if this process has no room for its models in one checkpoint.
   void check_room() const;
   /// Writes a checkpoint that includes `trainer_state`, then calls `after_write`. No rank returns before rank 0 has
   /// done both. Collective: every rank must call it. Throws like write_checkpoint().

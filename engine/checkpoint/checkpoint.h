@@ -29,6 +29,9 @@ struct CheckpointInfo {
   std::string previous;     ///< Path of the checkpoint that this run last wrote or read; "" if there is none.
 };
 
+/// Returns the bytes of the models that this process writes into a checkpoint, which are nearly all of its file.
+int64_t checkpoint_model_bytes(World& world);
+
 /// Writes a checkpoint into `folder`, and returns its path on rank 0 and "" elsewhere. Keeps the newest `keep`
 /// checkpoints, including this one. Also removes those of later iterations, which are damaged or abandoned.
 /// Collective: every rank must call it. Throws Error(kRun) if a value is NaN or infinite or a file cannot be written;

@@ -47,10 +47,16 @@ void stream_floats(const World& world, const float* from, int64_t count, const s
   }
 }
 
+/// Returns how many replicas of `model` this process writes.
+int64_t local_replicas(const BatchedModel& model, const World& world) {
+  if (!world.is_distributed()) return model.replicas();
+  if (model.on_server()) return world.is_server() ? model.replicas() : 0;
+  return std::ssize(world.membership().local_workers());
+}
+
 /// Adds each array of `model` (weights, state, optimizer moments) to `writer`, as a tensor [local replicas, count].
 void add_model(SafetensorsWriter& writer, const std::string& name, const BatchedModel& model, const World& world) {
-  const int64_t R =
-      world.is_distributed() && !model.on_server() ? std::ssize(world.membership().local_workers()) : model.replicas();
+  const int64_t R = local_replicas(model, world);
   for (const BatchedModel::Arena& arena : model.arenas()) {
     const std::string what = fmt::format("the {} of the {}", arena.name, name);
     writer.add_streamed(name + "." + arena.name, "F32", {R, arena.count},
@@ -237,6 +243,13 @@ nlohmann::json write_parts(const std::string& path, World& world, const std::str
 }
 
 }  // namespace
+
+int64_t checkpoint_model_bytes(World& world) {
+  int64_t floats = 0;
+  for (const auto& [name, model] : world.state().models())
+    for (const BatchedModel::Arena& arena : model->arenas()) floats += local_replicas(*model, world) * arena.count;
+  return floats * int64_t{sizeof(float)};
+}
 
 std::string write_checkpoint(const std::string& folder, World& world, const CheckpointInfo& info, int64_t keep) {
   const std::string path = checkpoint_path(folder, world.iteration());
