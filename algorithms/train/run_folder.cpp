@@ -212,12 +212,14 @@ bool affects_results(const std::string& key) {
   return !keys.contains(key);
 }
 
+bool has_run(const std::string& path) { return Folder(path).has("config.toml"); }
+
 FolderState folder_state(const std::string& path) {
   std::error_code ignored, error;
   if (!fs::exists(path, error) && !error) return FolderState::kEmpty;
   if (error) fail(ErrorCode::kUsage, "cannot access {}: {}; choose another folder with --out", path, error.message());
   if (!fs::is_directory(path, ignored)) return FolderState::kForeign;
-  if (Folder(path).has("config.toml")) {
+  if (has_run(path)) {
     const json summary = read_summary(path);
     const bool finished = summary.is_object() && summary.value("interrupted", json(false)) == false;
     return finished ? FolderState::kFinished : FolderState::kUnfinished;

@@ -23,6 +23,9 @@ enum class FolderState {
   kFinished,    ///< Holds a completed run.
 };
 
+/// Returns whether the folder holds a run, finished or not.
+bool has_run(const std::string& path);
+
 /// Returns the state of the folder at `path`. Throws Error(kUsage) if it cannot be accessed.
 FolderState folder_state(const std::string& path);
 

@@ -89,7 +89,9 @@ void enforce_stop_timeout(const std::function<std::string()>& advice, const std:
   wait_until_stalled(is_logging_rank() ? kStopTimeout : kStopTimeout + 500ms);
   int exit_code = static_cast<int>(ErrorCode::kRun);
   std::string state = "there is no checkpoint yet";
+  std::string next_step;
   try {
+    next_step = "; " + advice();
     if (print_result()) {
       exit_code = stopped_exit_code();
       state = "the last checkpoint is intact";
@@ -98,8 +100,8 @@ void enforce_stop_timeout(const std::function<std::string()>& advice, const std:
     state = fmt::format("cannot print the last checkpoint's result: {}", error.what());
   }
   report_exit_code(exit_code);
-  print_stderr("agon: aborted, because the current iteration, evaluation or startup did not finish in time; {}; {}\n",
-               state, advice());
+  print_stderr("agon: aborted, because the current iteration, evaluation or startup did not finish in time; {}{}\n",
+               state, next_step);
   terminal().processes->abort(exit_code);
 }
 

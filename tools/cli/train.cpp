@@ -3,6 +3,7 @@
 #include <cstring>
 #include <filesystem>
 
+#include "algorithms/train/run_folder.h"
 #include "engine/io/files.h"
 #include "engine/io/folder.h"
 #include "engine/text.h"
@@ -40,9 +41,8 @@ void run_training(const TrainArguments& arguments, bool as_json, const std::func
   const bool prints_json = as_json && terminal().processes->rank() == 0;
   terminal().on_waiting = reset_stop_handlers;
   terminal().on_stoppable = [prints_json](const std::string& folder) {
-    const auto advice = [hint = terminal().resume_hint(folder), config = Folder(folder) / "config.toml"] {
-      std::error_code ignored;
-      return std::filesystem::exists(config, ignored) ? hint : "repeat the command to start again";
+    const auto advice = [hint = terminal().resume_hint(folder), folder] {
+      return has_run(folder) ? hint : "repeat the command to start again";
     };
     install_stop_handlers(advice, [prints_json, summary = Folder(folder) / "summary.json"] {
       return print_checkpoint_summary(summary, prints_json);
