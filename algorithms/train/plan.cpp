@@ -368,8 +368,12 @@ namespace {
 double bytes_per_process(const Settings& settings, const DataShape& data, const DeviceProperties& device, int ranks) {
   const json memory = plan_memory(settings, data, device);
   const auto bytes = [&](const char* name) { return memory.value(name, 0.0) / ranks; };
-  // On a CPU, the dataset does not count, because it can be memory-mapped. Each GPU needs its own cuDNN workspace.
-  return bytes("total") + (device.is_gpu() ? (ranks - 1) * bytes("cudnn") : -bytes("data"));
+  if (device.is_gpu()) return bytes("total") + (ranks - 1) * bytes("cudnn");  // Each GPU has a cuDNN workspace.
+  // The host also holds the program, and each thread's stack and scratch memory. A dataset can be memory-mapped.
+  constexpr double kProgramBytes = 128 << 20, kThreadBytes = 16 << 20;
+  const int64_t threads = config_of(settings).run.threads;
+  return bytes("total") - bytes("data") + kProgramBytes +
+         kThreadBytes * static_cast<double>(threads > 0 ? threads : available_cores());
 }
 
 /// Describes a key whose lower values need less memory.
@@ -409,9 +413,9 @@ std::string memory_warning(const Settings& settings, const DataShape& data, cons
   const double needed = bytes_per_process(settings, data, device, ranks);
   const double available = static_cast<double>(device.is_gpu() ? device.memory : available_memory());
   if (needed <= available) return "";
-  // The host also holds the program, its threads and the kernels' scratch memory, which the plan does not count.
-  const double target = device.is_gpu() ? available : available / 2;
-  const auto fit = [&](const Settings& changed) { return bytes_per_process(changed, data, device, ranks) <= target; };
+  const auto fit = [&](const Settings& changed) {
+    return bytes_per_process(changed, data, device, ranks) <= available;
+  };
   const RunConfig& config = config_of(settings);
   const int64_t workers = config.world.workers;
   std::vector<std::string> flags;
