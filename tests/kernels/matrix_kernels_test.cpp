@@ -174,6 +174,9 @@ const GemmCase kGemmCases[] = {
     {"48 rows of many weights", 2, 48, 1030, 1025},
     {"48 rows", 2, 48, 101, 530},
     {"64 rows", 2, 64, 33, 530},
+    {"27 rows", 2, 27, 139, 67},  // These fill the last vector of samples only partly.
+    {"77 rows", 2, 77, 131, 70},
+    {"233 rows", 1, 233, 241, 531},
     {"sums of 3", 2, 29, 37, 3},
     {"sums of 10", 2, 41, 19, 10, true},
     {"sums of 24", 2, 67, 33, 24},
@@ -283,10 +286,12 @@ TEST_P(GemmTest, DoesNotDependOnThreadsOrNeighbors) {
 // The CPU splits its own GEMMs into as many strips as it has threads. These shapes reach each kernel, with strips
 // of rows and of columns. The last is oneDNN's, whose AVX-512 kernels round it differently in narrow strips.
 TEST(Gemm, IsBitwiseIdenticalForAnyNumberOfThreads) {
-  const GemmCase cases[] = {
-      {"tiny batch", 1, 7, 1301, 523, true}, {"small batch", 1, 20, 523, 784}, {"whole vectors", 1, 32, 1030, 1025},
-      {"tall", 1, 499, 61, 200, true},       {"tall batch", 1, 64, 63, 600},   {"one column", 1, 11003, 1, 250},
-      {"large batch", 1, 83, 618, 1110},     {"one row", 1, 1, 1301, 900},     {"small weights", 1, 83, 318, 1110}};
+  const GemmCase cases[] = {{"tiny batch", 1, 7, 1301, 523, true},    {"small batch", 1, 20, 523, 784},
+                            {"whole vectors", 1, 32, 1030, 1025},     {"tall", 1, 499, 61, 200, true},
+                            {"tall batch", 1, 64, 63, 600},           {"one column", 1, 11003, 1, 250},
+                            {"large batch", 1, 83, 618, 1110},        {"one row", 1, 1, 1301, 900},
+                            {"small weights", 1, 83, 318, 1110},      {"partial vectors", 1, 109, 333, 601},
+                            {"tall partial vectors", 1, 61, 35, 2000}};
   for (const GemmCase& x : cases) {
     const GemmRun before(x);
     for (const Kind kind : {Kind::kNN, Kind::kNT, Kind::kTN}) {

@@ -80,18 +80,29 @@ struct Target {
   const ReplicaEpilogue* epilogue;  // null until the sums are complete
 };
 
-/// Computes sum += a b in the register of `sum`. In an unrolled loop, GCC would move the sums around and spill them.
-[[gnu::always_inline]] inline void add_product(Vector& sum, Vector a, Vector b) {
-#if AGON_TILES > 128
-  asm volatile("vfmadd231ps %2, %1, %0" : "+v"(sum) : "v"(a), "v"(b));
-#else
-  sum = fmadd(a, b, sum);
-#endif
-}
+/// Points to a strip that is packed.
+struct PackedStrip {
+  const float* rows;
+  static constexpr int64_t ld = kStrip;
+  void keep(int64_t, Vector) const {}
+  void advance(int64_t steps) { rows += steps * kStrip; }
+};
+
+/// Points to a whole strip in a plain b, and packs it while a tile reads it, so that the copy hides behind the FMAs.
+struct PackingStrip {
+  const float* rows;
+  int64_t ld;
+  float* packed;
+  void keep(int64_t at, Vector weights) const { store(packed + at, weights); }
+  void advance(int64_t steps) {
+    rows += steps * ld;
+    packed += steps * kStrip;
+  }
+};
 
 /// Multiplies one tile of a by a strip. Meanwhile, it prefetches the next tile of c, and a part of `ahead`.
-template <class A, int M, int N>
-[[gnu::noinline]] void multiply_tile(const float* a, const float* b, int64_t depth, const Target& target, float* c,
+template <class A, int M, int N, class B>
+[[gnu::noinline]] void multiply_tile(const float* a, B b, int64_t depth, const Target& target, float* c,
                                      Prefetcher& ahead) {
   Vector sum[M][N];
   float* row[M];
@@ -104,34 +115,35 @@ template <class A, int M, int N>
   const auto step = [&](int64_t t) __attribute__((always_inline)) {
     // A strip of AVX-512 is too large to stay in the L1 cache.
     if constexpr (AGON_TILES == 512) {
-      AGON_UNROLL for (unsigned j = 0; j < N; ++j) __builtin_prefetch(b + (t + 4) * kStrip + j * kVector);
+      AGON_UNROLL for (unsigned j = 0; j < N; ++j) __builtin_prefetch(b.rows + (t + 4) * b.ld + j * kVector);
     }
     Vector weights[N];
-    AGON_UNROLL for (unsigned j = 0; j < N; ++j) weights[j] = load(b + t * kStrip + j * kVector);
-    AGON_UNROLL for (unsigned i = 0; i < M; ++i) {
-      const Vector factor = splat(a[i * A::kRowStep + t * A::kDepthStep]);
-      AGON_UNROLL for (unsigned j = 0; j < N; ++j) add_product(sum[i][j], factor, weights[j]);
+    AGON_UNROLL for (unsigned j = 0; j < N; ++j) {
+      weights[j] = load(b.rows + t * b.ld + j * kVector);
+      b.keep(t * kStrip + j * kVector, weights[j]);
     }
+    add_outer_in_place(sum, weights, [&](int i) { return splat(a[i * A::kRowStep + t * A::kDepthStep]); });
   };
   Prefetcher local = ahead;  // stays in registers
-  for (; depth >= kUnroll; depth -= kUnroll, a += kUnroll * A::kDepthStep, b += kUnroll * kStrip) {
+  for (; depth >= kUnroll; depth -= kUnroll, a += kUnroll * A::kDepthStep, b.advance(kUnroll)) {
     local.advance();
     AGON_UNROLL for (unsigned t = 0; t < kUnroll; ++t) step(t);
   }
   ahead = local;
-  for (; depth > 0; --depth, a += A::kDepthStep, b += kStrip) step(0);
+  for (; depth > 0; --depth, a += A::kDepthStep, b.advance(1)) step(0);
   if (target.epilogue) target.epilogue->tile(sum, target.column, target.last);
   store(sum, row, target.last);
 }
 
-/// Multiplies a packed block of a with `rows` rows by one strip.
+/// Multiplies the rows from `first` to `rows` of a packed block of a by one strip.
 template <class A>
-void multiply_strip(const float* a, int64_t rows, const float* strip, int64_t depth, const Target& target,
-                    Prefetcher& ahead) {
+void multiply_strip(const float* a, int64_t first, int64_t rows, const float* strip, int64_t depth,
+                    const Target& target, Prefetcher& ahead) {
+  a += first / kRows * A::tile_floats(depth);
   with_width<kVectors>(parts(target.columns, kVector), [&]<int N>() {
-    for (int64_t i = 0; i < rows; i += kRows, a += A::tile_floats(depth)) {
+    for (int64_t i = first; i < rows; i += kRows, a += A::tile_floats(depth)) {
       with_width<kRows>(std::min<int64_t>(kRows, rows - i), [&]<int M>() {
-        multiply_tile<A, M, N>(a, strip, depth, target, target.first + i * target.ld, ahead);
+        multiply_tile<A, M, N>(a, PackedStrip{strip}, depth, target, target.first + i * target.ld, ahead);
       });
     }
   });
@@ -163,7 +175,10 @@ void multiply_block(const GemmArgs& p, const ReplicaEpilogue* epilogue, int64_t 
       const int64_t end = std::min(p.n, begin + panel);
       const int64_t offset = keeps_b ? begin * p.k : 0;
       const bool packs = i == 0 && !p.packed;
-      if (packs) pack_b(begin, end, fresh + offset);
+      // The strips before this column are packed by their first tile.
+      const bool tiles_pack = AGON_TILES == 512 && packs && !p.transpose_b && rows >= kRows;
+      const int64_t packed_by_tiles = tiles_pack ? end - (end - begin) % kStrip : begin;
+      if (packs) pack_b(packed_by_tiles, end, fresh + offset + (packed_by_tiles - begin) * p.k);
       const float* const packed = strips + offset;
       // Fetch the next panel meanwhile: from b if it must be packed, and else from its packed copy.
       const int64_t next = std::min(panel, p.n - end);
@@ -172,11 +187,14 @@ void multiply_block(const GemmArgs& p, const ReplicaEpilogue* epilogue, int64_t 
                          : p.transpose_b ? Prefetcher(p.b + end * p.ldb, next, p.k, p.ldb, calls)
                                          : Prefetcher(p.b + end, next > 0 ? p.k : 0, next, p.ldb, calls);
       for (int64_t j = begin; j < end; j += kStrip) {
-        const int64_t columns = std::min(kStrip, end - j);
-        multiply_strip<A>(a, rows, packed + (j - begin) * p.k, p.k,
-                          {p.c + i * p.ldc + j, p.ldc, first_column + j, columns,
-                           last_lanes(columns, 0, parts(columns, kVector)), p.accumulate, epilogue},
-                          ahead);
+        const int64_t columns = std::min(kStrip, end - j), at = (j - begin) * p.k;
+        const Target target{
+            p.c + i * p.ldc + j, p.ldc,   first_column + j, columns, last_lanes(columns, 0, parts(columns, kVector)),
+            p.accumulate,        epilogue};
+        if (j < packed_by_tiles)
+          multiply_tile<A, kRows, kVectors>(a, PackingStrip{p.b + j, p.ldb, fresh + offset + at}, p.k, target,
+                                            target.first, ahead);
+        multiply_strip<A>(a, j < packed_by_tiles ? kRows : 0, rows, packed + at, p.k, target, ahead);
       }
       for (int64_t row = i; remainder && row < i + rows; ++row)
         remainder.row(p.c + row * p.ldc + begin, first_column + begin, end - begin);

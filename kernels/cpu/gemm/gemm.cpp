@@ -1,4 +1,4 @@
-// GEMM and the fused dense-layer step. Dispatches to agon's skinny or blocked GEMM, or to oneDNN.
+// GEMM and the fused dense-layer step. Dispatches to agon's kernels, or to oneDNN.
 #include <algorithm>
 #include <compare>
 #include <functional>
@@ -9,6 +9,7 @@
 #include "kernels/cpu/epilogue.h"
 #include "kernels/cpu/gemm/amx.h"
 #include "kernels/cpu/gemm/blocked_gemm.h"
+#include "kernels/cpu/gemm/lanes_gemm.h"
 #include "kernels/cpu/gemm/skinny_gemm.h"
 #include "kernels/cpu/operations.h"
 #include "kernels/cpu/slots.h"
@@ -17,13 +18,14 @@
 namespace agon::cpu {
 namespace {
 
-enum class GemmKernel { kSkinny, kBlocked, kDnnl };
+enum class GemmKernel { kSkinny, kLanes, kBlocked, kDnnl };
 
 /// Returns the fastest kernel for a GEMM, or for the whole of which it computes chunks.
 GemmKernel choose_kernel(const ops::Gemm& op) {
 #if AGON_TILES
   if (op.precision != Precision::kFp32 && has_native_bf16())
     return is_skinny(op) ? GemmKernel::kSkinny : GemmKernel::kDnnl;
+  if (fills_lanes(op)) return GemmKernel::kLanes;
   if (is_skinny(op)) {
     // A weight gradient has the same bits with both of agon's kernels.
     constexpr int64_t kMaxSkinnySums = AGON_TILES == 512 ? 128 : 8;
@@ -210,6 +212,8 @@ class GemmPlan {
     gemm.packed = packed_;
     if (kernel_ == GemmKernel::kSkinny)
       skinny_gemm(whole_, gemm);
+    else if (kernel_ == GemmKernel::kLanes)
+      lanes_gemm(gemm);
     else if (whole_.precision == Precision::kFp32)
       return multiply_fp32(kernel_, gemm, epilogue, first_column);
     else

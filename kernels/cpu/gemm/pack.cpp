@@ -98,6 +98,14 @@ void transpose_square(const float* from, int64_t from_ld, float* to, int64_t to_
 }
 #endif
 
+/// Transposes floats [height, width] that fill only a part of a square.
+void transpose_part(const float* from, int64_t height, int64_t width, int64_t from_ld, float* to, int64_t to_ld) {
+  float square[kVector * kVector] = {}, transposed[kVector * kVector];
+  for (int64_t i = 0; i < height; ++i) store(square + i * kVector, load(lanes(width), from + i * from_ld));
+  transpose_square<float>(square, kVector, transposed, kVector);
+  for (int64_t j = 0; j < width; ++j) store(to + j * to_ld, lanes(height), load(transposed + j * kVector));
+}
+
 #pragma GCC diagnostic pop
 
 /// Zeroes a short run of floats without the overhead of a call to memset.
@@ -156,9 +164,13 @@ void transpose(const float* from, int64_t rows, int64_t columns, int64_t from_ld
   for (int64_t i = 0; i < rows; i += kVector)
     for (int64_t j = 0; j < words; j += kVector) {
       const int64_t height = std::min(kVector, rows - i), width = std::min(kVector, words - j);
-      // A full square is transposed in registers, and a partial one at the edge element by element.
+      // A square is transposed in registers, and a small or bf16 part of one element by element.
       if (height == kVector && (j + kVector) * kPerWord<T> <= columns) {
         transpose_square<T>(from + i * from_ld + j * kPerWord<T>, from_ld, to + j * to_ld + i, to_ld);
+        continue;
+      }
+      if (kPerWord<T> == 1 && height * width >= 4 * kVector) {
+        transpose_part(from + i * from_ld + j, height, width, from_ld, to + j * to_ld + i, to_ld);
         continue;
       }
       for (int64_t h = i; h < i + height; ++h)

@@ -65,47 +65,6 @@ struct NoBackground {
   void advance() {}
 };
 
-/// Returns true if gemm_batch_in_lanes() applies: the batch fills two to four AVX-512 vectors and c is overwritten.
-/// Chunks of such a batch are whole vectors too.
-bool fills_lanes(const ops::Gemm& op) {
-  return AGON_TILES == 512 && op.precision == Precision::kFp32 && !op.accumulate && op.m % kVector == 0 &&
-         op.m > kVector && op.m <= kTileWidth * kVector;
-}
-
-/// Computes the forward pass, or with kTransposed the input gradient, as c^T = op(b)^T a^T with one sample per lane.
-/// Weights are broadcast, so b needs neither packing nor alignment, and there are no horizontal sums.
-template <bool kTransposed>
-void gemm_batch_in_lanes(const GemmArgs& p) {
-  constexpr int64_t kRows = 96, kColumns = 512;  // block of b; two fit in the L2 cache
-  constexpr int64_t kResults = kTransposed ? kRows : kColumns, kDepth = kTransposed ? kColumns : kRows;
-  const int64_t result_step = kTransposed ? p.ldb : 1, depth_step = kTransposed ? 1 : p.ldb;
-  // Returns a Prefetcher for the block of b that starts at output column j and at position t of the reduction.
-  const auto prefetcher = [&](int64_t j, int64_t t, int64_t calls) {
-    const int64_t results = std::clamp<int64_t>(p.n - j, 0, kResults), depth = std::min(kDepth, p.k - t);
-    return Prefetcher(p.b + j * result_step + t * depth_step, kTransposed ? results : depth,
-                      kTransposed ? depth : results, p.ldb, calls);
-  };
-  float* const samples = scratch(kScratchC, p.k * p.m);    // a^T
-  float* const sums = scratch(kScratchD, kResults * p.m);  // rows of c^T
-  transpose<float>(p.a, p.m, p.k, p.lda, samples, p.m);
-  for (int64_t j = 0; j < p.n; j += kResults) {
-    const int64_t results = std::min(kResults, p.n - j);
-    for (int64_t t = 0; t < p.k; t += kDepth) {
-      const int64_t depth = std::min(kDepth, p.k - t), calls = depth * parts(results, kTileRows);
-      Prefetcher next = t + depth < p.k ? prefetcher(j, t + depth, calls) : prefetcher(j + results, 0, calls);
-      with_width<kTileWidth>(p.m / kVector, [&]<int N>() {
-        each_tile(results, [&]<int M>(int64_t i) {
-          const auto weight = [w = p.b + (j + i) * result_step + t * depth_step, ld = p.ldb](int64_t u, int l) {
-            return kTransposed ? w[l * ld + u] : w[u * ld + l];
-          };
-          panel_tile<M, N>(weight, samples + t * p.m, depth, sums + i * p.m, p.m, t > 0, lanes(kVector), next);
-        });
-      });
-    }
-    transpose<float>(sums, results, p.m, p.m, p.c + j, p.ldc);
-  }
-}
-
 /// Points to a strip of b's columns, with rows `step` floats apart.
 struct Strip {
   const float* rows;
@@ -407,9 +366,8 @@ bool is_skinny([[maybe_unused]] const ops::Gemm& op) {
   constexpr int64_t kMaxRows = AGON_TILES == 256 ? 24 : 64;  // larger batches amortize packing the weights
   constexpr int64_t kMaxForwardRows = 128;                   // limit for the forward pass without AVX-512
   constexpr int64_t kMaxTinyRows = 8;                        // limit for the forward pass with AVX-512
-  constexpr int64_t kMaxSums = 256;        // longer sums of outer products amortize packing the operands
-  constexpr int64_t kMinSum = 64;          // shorter dot products do not amortize the horizontal sums
-  constexpr int64_t kMaxCached = 1 << 20;  // with more weights, oneDNN's packing is memory-bound
+  constexpr int64_t kMaxSums = 256;  // longer sums of outer products amortize packing the operands
+  constexpr int64_t kMinSum = 64;    // shorter dot products do not amortize the horizontal sums
   const bool fp32 = op.precision == Precision::kFp32;
   if (op.k == 0 || op.n == 0) return false;
   // bf16 on AMX runs as a convolution, which needs whole matrices and overwrites its output.
@@ -418,8 +376,7 @@ bool is_skinny([[maybe_unused]] const ops::Gemm& op) {
   // A transposed b is an input gradient, and a transposed a is a weight gradient.
   if (op.transpose_b) return !op.transpose_a && op.m <= kMaxRows && op.k >= kMinSum && (fp32 || has_fast_bf16());
   if (op.transpose_a) return fp32 && op.k <= kMaxSums;
-  // The rest is the forward pass. With AVX-512, oneDNN is as fast, except for large weights or tiny batches.
-  if (fills_lanes(op) && op.m <= 2 * kVector && op.k * op.n > kMaxCached) return true;
+  // The rest is the forward pass. With AVX-512, oneDNN is as fast, except for tiny batches.
   if (AGON_TILES == 512 && fp32 && op.m <= kMaxTinyRows) return true;
   // A narrower matrix would be packed entirely.
   return AGON_TILES < 512 && fp32 && op.m <= kMaxForwardRows && op.n >= kTileWidth * kVector;
@@ -464,7 +421,6 @@ void skinny_gemm([[maybe_unused]] const ops::Gemm& whole, [[maybe_unused]] const
   if (p.transpose_b && p.k == 1) return outer_product(p);
   if (p.transpose_b && whole.m == 1 && whole.precision == Precision::kFp32)
     return matrix_times_vector(p.b, p.ldb, p.n, p.k, p.a, p.c, p.accumulate);
-  if (fills_lanes(whole)) return p.transpose_b ? gemm_batch_in_lanes<true>(p) : gemm_batch_in_lanes<false>(p);
   if (!p.transpose_b && p.m <= kTileRows) return with_width<kTileRows>(p.m, [&]<int M>() { forward_by_rows<M>(p); });
   if (!p.transpose_b) return forward(p);
 #if defined(__AVX512BF16__)

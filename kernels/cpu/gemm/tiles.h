@@ -93,6 +93,22 @@ void add_outer(Vector (&sum)[M][N], const float* row, Factor factor) {
   add_outer<T>(sum, b, factor);
 }
 
+/// Works like add_outer() for floats, and keeps each sum in its register. In an unrolled loop, GCC would move the sums
+/// around and spill them.
+template <int M, int N, class Factor>
+[[gnu::always_inline]] inline void add_outer_in_place(Vector (&sum)[M][N], const Vector (&b)[N], Factor factor) {
+  AGON_UNROLL for (unsigned i = 0; i < M; ++i) {
+    const Vector a = factor(i);
+    AGON_UNROLL for (unsigned j = 0; j < N; ++j) {
+#if AGON_TILES > 128
+      asm volatile("vfmadd231ps %2, %1, %0" : "+v"(sum[i][j]) : "v"(a), "v"(b[j]));
+#else
+      sum[i][j] = fmadd(a, b[j], sum[i][j]);
+#endif
+    }
+  }
+}
+
 /// Hides a pointer's value from the compiler, which then addresses relative to it without an index register. On Intel
 /// processors, an FMA with an indexed memory operand takes two issue slots instead of one.
 template <class T>
