@@ -176,15 +176,15 @@ void decode(DecodeJob& job) {
     header.pixel_aspect = height / width;
     header.pixel_width = width;
   }
-  if (!job.start(header, file.is_compressed() ? kMaxDeflateRatio : 1)) return;
-
   const int64_t voxel_bytes = nifti.channels * nifti.type.bits / 8;
   const std::array<int64_t, 3> stride{voxel_bytes, voxel_bytes * nifti.shape[0],
                                       voxel_bytes * nifti.shape[0] * nifti.shape[1]};
   const int64_t slices_per_block = axis == 2 ? 1 : nifti.shape[axis];  // only slices along axis 2 are contiguous
   const int64_t slice_bytes = header.height * header.width * voxel_bytes;
-  if (slices_per_block * slice_bytes > kMaxVolumeBytes)
+  if (static_cast<double>(slices_per_block) * static_cast<double>(slice_bytes) > kMaxVolumeBytes)
     job.unsupported("a volume of more than 4 GiB", "slice it along axis 2");
+  if (!job.start(header, file.is_compressed() ? kMaxDeflateRatio : 1)) return;
+
   file.read(nifti.extension_bytes);
   for (int64_t done = 0; done < header.frames; done += slices_per_block) {
     const std::string block = file.read(slices_per_block * slice_bytes);
