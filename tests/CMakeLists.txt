@@ -284,7 +284,8 @@ add_unittest(tools/launchers_test.py NAME launchers_test.slurm ARGUMENTS -k slur
 add_unittest(tools/launchers_test.py NAME launchers_test.torchrun ARGUMENTS -k torchrun LABELS processes apt:torch)
 add_unittest(tools/launchers_test.py NAME launchers_test.variables ARGUMENTS -k variables LABELS processes)
 add_unittest(tools/layout_test.py LABELS hostile)
-add_unittest(tools/limits_test.py LABELS apt:references pip:pyarrow)  # The sanitizers need more than its cap on memory.
+add_unittest(tools/limits_test.py LABELS apt:references pip:pyarrow build:faulty_program)  # The sanitizers exceed its cap.
+add_unittest(tools/site_limits_test.py LABELS processes build:slow_sends)
 add_unittest(tools/masks_test.py NAME masks_test.reading ARGUMENTS ReadingTest
              LABELS hostile pip:onnx pip:onnxruntime)
 add_unittest(tools/masks_test.py ARGUMENTS all_but_reading LABELS pip:onnx pip:onnxruntime)

@@ -11,7 +11,7 @@ struct Options {
   std::string mistake =
       keys.choice("algorithm.mistake", "none",
                   {"none", "host-state", "late-model", "early-collective", "own-loop", "wrong-samples", "same-names",
-                   "stale-ema", "nan", "secret", "training-samples", "metric-name"},
+                   "stale-ema", "nan", "secret", "training-samples", "metric-name", "many-metrics"},
                   "What the program does wrong.");
   bool follows_advice = keys.flag("algorithm.follows_advice", false, "Whether it does what the error has advised.");
   double rate = keys.number("generator.learning_rate", 1e-3, {0}, "Learning rate of the generator.");
@@ -21,6 +21,7 @@ class Faulty : public Program {
  public:
   explicit Faulty(TrainContext& context) : Program(context) {
     if (makes("early-collective")) world.average(D);
+    while (makes("many-metrics")) world.add_metric(std::to_string(++count));
     if (mends("host-state")) context.state().add("count", count);
   }
 

@@ -4,6 +4,7 @@
     limits_test.py BUILD [TEST...]     a folder with bin/agon; exit code 77: no Python with Pillow, NumPy and h5py here
 """
 import contextlib
+import gzip
 import http.server
 import io
 import json
@@ -40,14 +41,15 @@ REFERENCE = runpy.run_path(str(ROOT / "tools/dev/limits-reference"))
 LIMITS = {limit.name: limit.values()[-1] for limits in REFERENCE["SECTIONS"].values() for limit in limits}
 MEMORY, SECONDS = 400 << 20, 10
 RANDOM = np.random.default_rng(0)
-# These need a program, a server or a site, and have no input here. protocol_test.py and tls_test.py exceed some limits of sites.
-NOT_EXCEEDED = {"metrics", *(limit.name for limit in REFERENCE["SECTIONS"]["Sites"])}
+# A model of ONNX's limit is larger than the cap, so export_test exceeds that one. The limits of sites are in site_limits_test.py.
+TESTED_ELSEWHERE = {"onnx", *(limit.name for limit in REFERENCE["SECTIONS"]["Sites"])}
 
 
 class Probe(NamedTuple):
     command: Callable[[int], str]  # writes an input that has this many of what is limited, and returns the command
     message: str  # part of the error; {} stands for the limit
     plugin: str = ""
+    program: str = "agon"
 
 
 def put(name: str, contents: str | bytes) -> str:
@@ -200,14 +202,48 @@ def wide_extractor(features: int) -> str:
     return "eval x.npz --data x.npz --extractor wide.safetensors"
 
 
-def many_bands(values: int) -> str:
-    """Returns a command for a TIFF file whose header claims more than this many `values`, in 1,024 bands."""
-    tifffile.imwrite("x.tif", RANDOM.integers(0, 256, (8, 8, 1024), np.uint8), compression="zlib", photometric="minisblack", planarconfig="contig",
-                     metadata=None)
+def large_strip(size: int) -> str:
+    """Returns a command for a TIFF file whose header claims one strip of more than `size` bytes, in 1,024 bands of doubles."""
+    tifffile.imwrite("x.tif", RANDOM.random((8, 8, 1024)), compression="zlib", photometric="minisblack", planarconfig="contig", metadata=None,
+                     rowsperstrip=8)
     with tifffile.TiffFile("x.tif", mode="r+b") as file:
-        for tag, value in ("ImageWidth", 512), ("ImageLength", values // (512 * 1024) + 1), ("RowsPerStrip", 1024):
+        for tag, value in ("ImageWidth", 512), ("ImageLength", size // (512 * 1024 * 8) + 1), ("RowsPerStrip", 1024):
             file.pages[0].tags[tag].overwrite(value)
     return "data info x.tif"
+
+
+def large_volume(side: int, slices: int, flags: str) -> str:
+    """Returns a command for a gzipped NIfTI file that claims `slices` of bytes, and is large enough to hold them."""
+    header = bytearray(nifti(1)[:352])
+    struct.pack_into("<8h", header, 40, 3, side, side, slices, 1, 1, 1, 1)
+    return info("x.nii.gz", gzip.compress(header + RANDOM.bytes(side * side * slices // 1000), 1)) + " " + flags
+
+
+def many_modes(modes: int) -> str:
+    subprocess.run([BUILD / "bin/agon", "data", "synth", "ring", "ring.safetensors", "--count", "2000"], check=True, capture_output=True)
+    good = Path("ring.safetensors").read_bytes()
+    size = struct.unpack_from("<Q", good)[0]
+    header, data = json.loads(good[8:8 + size]), good[8 + size:]
+    tensors = {name: (entry, data[slice(*entry["data_offsets"])]) for name, entry in header.items() if name != "__metadata__"}
+    tensors["centers"] = {"dtype": "F32", "shape": [modes, 2]}, RANDOM.random(2 * modes, np.float32).tobytes()
+    header, data = {"__metadata__": {key: value for key, value in header["__metadata__"].items() if "checksum" not in key}}, b""
+    for name, (entry, contents) in tensors.items():
+        header[name] = {**entry, "data_offsets": [len(data), len(data) + len(contents)]}
+        data += contents
+    return "train md-gan-ring-mlp --iterations 1 --out run --data " + put("x.safetensors", safetensors(header, data))
+
+
+def many_cells(cells: int) -> str:
+    subprocess.run([BUILD / "bin/agon", *"train md-gan-ring-mlp --iterations 2 --workers 4 --out run --set algorithm.name=lipizzaner".split()],
+                   check=True, capture_output=True)
+    put("run/config.toml", Path("run/config.toml").read_text().replace("workers = 4", f"workers = {cells}"))
+    return "report run --out x.html"
+
+
+def long_name(size: int) -> str:
+    with h5py.File("x.h5", "w") as file:
+        file.update(images=RANDOM.integers(0, 256, (20, 8, 8), np.uint8), labels=np.arange(20) % 2, class_names=["a" * size, "b"])
+    return "data info x.h5"
 
 
 def parquet_bomb(_ratio: int) -> str:
@@ -251,6 +287,10 @@ PROBES = {
     "ranks": Probe(lambda n: f"launch --ranks {n} -- train", "1 to {}"),
     "runs": Probe(lambda n: "sweep " + put("sweep.toml", f"base = 'md-gan-ring-mlp'\n[grid]\nrun.iterations = {list(range(1, n + 1))}"), "more than {} runs"),
     "certificates": Probe(lambda n: f"certificates folder --sites {n}", "expected 1 to {}"),
+    "dashboard_cells": Probe(many_cells, "from 1 to {}"),
+    "metrics": Probe(lambda _: "train --out run --set algorithm.mistake=many-metrics", "at most {} metrics", program="faulty_program"),
+    "name_bytes": Probe(long_name, "expected short names", "hdf5"),
+    "modes": Probe(many_modes, "at most {} modes"),
     "toml_bytes": Probe(lambda n: "plan " + put("x.toml", "#" * n), "at most {}"),
     "toml_nesting": Probe(lambda n: plan("x = " + "[" * n + "]" * n), "more than {} deep"),
     "toml_key": Probe(lambda n: plan("x." * n + "x = 1"), "more than {} parts"),
@@ -282,7 +322,9 @@ PROBES = {
     "tiff_ratio": Probe(large_tiff, "impossible", "tiff"),
     "tiff_bands": Probe(lambda n: info("x.tif", saved(tifffile.imwrite, np.zeros((8, 8, n), np.uint8), photometric="minisblack", planarconfig="contig")),
                         "1025", "tiff"),
-    "stack_values": Probe(many_bands, "{} values", "tiff"),
+    "tiff_strip": Probe(large_strip, "strips or tiles of more than 1 GiB", "tiff"),
+    "nifti_volume": Probe(lambda n: large_volume(2048, n // 2048**2 + 1, "--slice-axis 0"), "more than 4 GiB", "nifti"),
+    "stack_values": Probe(lambda n: large_volume(2048, 2, f"--depth {n // 2048**2 + 1}"), "at most {} values", "nifti"),
     "parquet_ratio": Probe(parquet_bomb, "more than {} times its size", "parquet"),
     "archive_ratio": Probe(bomb, "more than {} times its size"),
     "archive_depth": Probe(lambda n: info("x.zip", zip_of({"a/" * n + "0.png": image("PNG")})), "{} folders"),
@@ -311,7 +353,7 @@ def cap() -> None:
 class LimitsTest(unittest.TestCase):
     def test_the_page_is_current(self) -> None:
         self.assertEqual(REFERENCE["PAGE"].read_text(), REFERENCE["page"](), "run tools/dev/limits-reference")
-        self.assertEqual(set(LIMITS) - NOT_EXCEEDED, set(PROBES))
+        self.assertEqual(set(LIMITS) - TESTED_ELSEWHERE, set(PROBES))
 
     def test_each_limit_is_enforced(self) -> None:
         self.addCleanup(os.chdir, ROOT)
@@ -325,7 +367,7 @@ class LimitsTest(unittest.TestCase):
                 continue
             with self.subTest(name), tempfile.TemporaryDirectory() as folder:
                 os.chdir(folder)
-                result = subprocess.run([BUILD / "bin/agon", *probe.command(LIMITS[name] + 1).split()], capture_output=True, text=True, timeout=120,
+                result = subprocess.run([BUILD / "bin" / probe.program, *probe.command(LIMITS[name] + 1).split()], capture_output=True, text=True, timeout=120,
                                         preexec_fn=cap, env=environment)
                 self.assertIn(result.returncode, (2, 3), result.stderr)
                 self.assertIn(probe.message.format(LIMITS[name]), result.stderr)
@@ -356,6 +398,8 @@ class LimitsTest(unittest.TestCase):
         self.assertIn("use fewer samples", error("eval model --data real.npy --extractor random --samples 200000", 2))
         self.assertIn("lower --samples", error("audit model --data real.npy --extractor none --samples 200000", 2))
         self.assertIn("the models of a checkpoint need", error("train md-gan-strokes-mlp --out run --set run.checkpoint_every=0", 4))
+        if (BUILD / "lib/libagon_grpc.so").exists():
+            self.assertIn("the models of a checkpoint need", error("launch --ranks 3 --over grpc -- train md-gan-strokes-mlp --out ranks", 4))
 
 
 if __name__ == "__main__":

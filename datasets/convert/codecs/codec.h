@@ -14,6 +14,8 @@ namespace agon {
 
 /// Limits the pixels of one frame: 8192 x 8192.
 constexpr int64_t kMaxFramePixels = 1 << 26;
+/// Limits the values of an image with all its bands or slices.
+constexpr int64_t kMaxStackValues = 1 << 28;
 /// Limits the frames of one file.
 constexpr int64_t kMaxFrames = 1 << 20;
 

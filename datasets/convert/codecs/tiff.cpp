@@ -438,8 +438,8 @@ void decode(DecodeJob& job) {
     ++frames;
   }
   const double values_in_page = static_cast<double>(first.height) * static_cast<double>(first.width * first.channels());
-  if (first.has_bands() && values_in_page > 4. * kMaxFramePixels)
-    job.unsupported(fmt::format("more than {} values in a page", 4 * kMaxFramePixels), "cut it into tiles");
+  if (first.has_bands() && values_in_page > kMaxStackValues)
+    job.unsupported(fmt::format("more than {} values in a page", kMaxStackValues), "cut it into tiles");
 
   const bool pages_are_channels =
       survey.imagej_channels > 0 && frames % survey.imagej_channels == 0 && first.channels() == 1;

@@ -4,6 +4,7 @@
 #include <span>
 #include <utility>
 
+#include "datasets/convert/codecs/codec.h"
 #include "datasets/convert/doubt.h"
 #include "datasets/convert/list/links.h"
 #include "datasets/parallel.h"
@@ -12,8 +13,6 @@
 
 namespace agon {
 namespace {
-
-constexpr int64_t kMaxStackValues = 1 << 28;
 
 /// Copies a gray frame into one of the `bands` of `stack`.
 template <class T>

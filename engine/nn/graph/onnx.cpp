@@ -156,12 +156,12 @@ void OnnxGraph::output(const std::string& name, const std::string& value, const 
 
 void OnnxGraph::write(const std::string& path) const {
   // Protobuf cannot parse a message of 2 GiB. The margin covers the tags and lengths around a constant or the model.
-  constexpr size_t kMaxBytes = (size_t{1} << 31) - 1;
+  constexpr size_t kMaxBytes = size_t{1} << 31;
   constexpr size_t kMargin = 256;
   size_t bytes = kMargin + body_.size() + inputs_.size() + outputs_.size() + metadata_.size();
   for (const auto& [constant, sides, values] : constants_)
     if (used_.contains(constant)) bytes += kMargin + constant.size() + values.size() * sizeof(float);
-  if (bytes > kMaxBytes)
+  if (bytes >= kMaxBytes)
     fail(ErrorCode::kUsage,
          "{} would have {:.2f} GiB, but an ONNX file holds at most 2 GiB; train a smaller network, or load the "
          "model's .safetensors file into PyTorch, where it is a state_dict",
