@@ -228,24 +228,30 @@ class Jobs:
 
         return Job(f"{size / 1e6:.0f} MB", agon, {name: peer("save", self.out / "state", size, count, name) for name in ("torch.save", "safetensors")})
 
-    def collectives(self, factor: int) -> Job:
+    def collective_times(self, size: int, over: str, field: str, *environment: str) -> Side:
+        """Takes the mean of `field`, in microseconds, over the collectives that agon-bench times between two processes."""
+        def measure() -> Cost:
+            cost, output = run_measured("env", *environment, AGON, "launch", "--ranks", 2, "--over", over, "--", "bench", "collectives",
+                                        "--bytes", size, "--device", "cpu", "--benchmark_format=json")
+            return cost._replace(seconds=statistics.mean(one[field] for one in json.loads(output)["benchmarks"] if one["run_type"] == "iteration") / 1e6)
+        return measure
+
+    def collectives_mpi(self, factor: int) -> Job:
         size = self.shapes.message_bytes * factor
+        return Job(f"{size / 1e6:.1f} MB between 2 processes", self.collective_times(size, "mpi", "real_time"),
+                   {"Open MPI": self.collective_times(size, "mpi", "MPI us")})
 
-        def side(seconds: Callable[[Any], float]) -> Side:
-            def measure() -> Cost:
-                cost, output = run_measured(AGON, "launch", "--ranks", 2, "--", "bench", "collectives", "--bytes", size, "--device", "cpu",
-                                            "--benchmark_format=json")
-                rows = [one for one in json.loads(output)["benchmarks"] if one["run_type"] == "iteration"]
-                return cost._replace(seconds=statistics.mean(map(seconds, rows)) / 1e6)
-            return measure
-
-        return Job(f"{size / 1e6:.1f} MB between 2 processes", side(lambda one: one["real_time"]), {"Open MPI": side(lambda one: one["MPI us"])})
+    def collectives_grpc(self, factor: int) -> Job:
+        size, tcp = self.shapes.message_bytes * factor, ("OMPI_MCA_pml=ob1", "OMPI_MCA_btl=tcp,self", "OMPI_MCA_btl_tcp_if_include=lo")
+        return Job(f"{size / 1e6:.1f} MB on loopback", self.collective_times(size, "grpc", "real_time"),
+                   {"Open MPI over TCP": self.collective_times(size, "mpi", "MPI us", *tcp)})
 
 
 ROWS = {"train_mlp": "Training MD-GAN's MLP", "train_cnn": "Training MD-GAN's CNN", "sample_arrays": "`sample` to an array",
         "sample_png": "`sample` to PNG files", "inference_cpp": "Inference in C++", "inference_python": "`sample()` in Python", "eval": "`eval`",
         "audit": "`audit`", "convert_jpeg": "`data convert`, JPEG", "convert_png": "`data convert`, PNG", "preview": "`data preview`",
-        "report": "`report`", "checkpoint": "A checkpoint", "collectives": "Fault-tolerant collectives"}
+        "report": "`report`", "checkpoint": "A checkpoint", "collectives_mpi": "Fault-tolerant collectives",
+        "collectives_grpc": "The same over gRPC"}
 
 
 def time_text(seconds: float) -> str:
