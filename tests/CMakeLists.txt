@@ -285,7 +285,8 @@ add_unittest(tools/launchers_test.py NAME launchers_test.torchrun ARGUMENTS -k t
 add_unittest(tools/launchers_test.py NAME launchers_test.variables ARGUMENTS -k variables LABELS processes)
 add_unittest(tools/layout_test.py LABELS hostile)
 add_unittest(tools/limits_test.py LABELS apt:references pip:pyarrow build:faulty_program)  # The sanitizers exceed its cap.
-add_unittest(tools/site_limits_test.py LABELS processes build:slow_sends)
+add_unittest(tools/site_limits_test.py ARGUMENTS Quick LABELS processes build:slow_sends)
+add_unittest(tools/site_limits_test.py NAME site_limits_test.slow ARGUMENTS Slow LABELS release build:slow_sends)
 add_unittest(tools/masks_test.py NAME masks_test.reading ARGUMENTS ReadingTest
              LABELS hostile pip:onnx pip:onnxruntime)
 add_unittest(tools/masks_test.py ARGUMENTS all_but_reading LABELS pip:onnx pip:onnxruntime)

@@ -31,8 +31,8 @@ class Run(protocol_test.Run):
         super().start(name, *words, prefix=[*cap, *prefix])
 
 
-def claim(name="c", shape=(1, 8, 8), classes=("x", "y"), workers=1, participates=False, count=9):
-    metadata = {"site": name, "shape": shape, "points": False, "classes": classes, "workers": [[count] * len(classes)] * workers}
+def claim(name="c", shape=(1, 8, 8), classes=("x", "y"), workers=1, participates=False):
+    metadata = {"site": name, "shape": shape, "points": False, "classes": classes, "workers": [[9] * len(classes)] * workers}
     return wire.Join(version=wire.VERSION_CURRENT, name=name.encode(), metadata=json.dumps(metadata).encode(), participates=participates)
 
 
@@ -40,10 +40,24 @@ def numbers(count: int) -> list[str]:
     return [str(k) for k in range(count)]
 
 
-class Limits(protocol_test.Test):
+class Test(protocol_test.Test):
     def setUp(self):
         self.limit, *self.more = LIMITS.get(self._testMethodName.removeprefix("test_"), [None])
 
+    def check_offer(self, settings: str, others: Iterable[str] = (), later_answer: bytes = b"") -> tuple[int, str, int]:
+        """Returns the exit code and the log of a site that checks an offer, and the number of its further requests."""
+        requests = itertools.count()
+        offer = {"run": "ab", "others": list(others), "missing_sites": 0, "settings": 'generator.layers = ["linear 2"]\n' + settings}
+
+        def answer(_) -> Iterator[wire.ServerFrame]:
+            yield wire.ServerFrame(accept=later_answer if next(requests) else json.dumps(offer).encode())
+            time.sleep(0.1)
+
+        run = Run(self, 1).join("a", down=answer, flags=["--check"])
+        return run.processes["a"].wait(3 * LIMIT), run.log("a"), next(requests) - 1
+
+
+class Quick(Test):
     def server(self, sites=2, **options):
         return Run(self, sites, preset="md-gan-strokes-mlp", defaults=["run.threads=1"], **options)
 
@@ -56,7 +70,7 @@ class Limits(protocol_test.Test):
         self.assert_serves(run)
 
     def test_every_limit_has_a_test(self):
-        self.assertEqual([name for name in LIMITS if not hasattr(self, f"test_{name}")], [])
+        self.assertEqual([name for name in LIMITS if f"test_{name}" not in vars(Quick) | vars(Slow)], [])
 
     def test_site_workers(self):
         self.assert_refuses(claim(workers=self.limit + 1), f"the server allows {self.limit};")
@@ -82,12 +96,6 @@ class Limits(protocol_test.Test):
             self.addCleanup(responses.cancel)
             next(frame for frame in responses if frame.HasField("accept"))
         self.assertIn("class counts", visit(run.port, claim("last", (1, 28, 28), classes), "accept"))
-
-    def test_scatter_images(self):
-        run = self.server(1, flags=["--set", "algorithm.scatter=class-aware"])
-        visit(run.port, claim(shape=(1, 28, 28), classes=numbers(10), count=self.limit // 10 + 1, participates=True), "abort")
-        self.assertEqual(run.exit_code("server"), 2, run.log("server"))
-        self.assertIn(f"supports {self.limit} images", run.log("server"))
 
     def test_join_rate(self):
         run = self.server()
@@ -131,19 +139,23 @@ class Limits(protocol_test.Test):
         self.assertEqual(run.exit_code("a"), 3, run.log("a"))
         self.assertIn("more data than this process has asked for", run.log("a"))
 
+    def test_scatter_images(self):
+        others = [json.dumps({"site": f"s{k}", "shape": [2, 1, 1], "points": True, "classes": numbers(8), "workers": [[10**6] * 8]})
+                  for k in range(self.limit // (8 * 10**6) + 1)]
+        code, log, _ = self.check_offer('discriminator.layers = ["linear heads"]\nalgorithm.scatter = "class-aware"', others)
+        self.assertEqual(code, 2, log)
+        self.assertIn(f"supports {self.limit} images", log)
+
+
+class Slow(Test):
+    """Takes three minutes, because a site paces its connections."""
+
     def test_pinned_model(self):
-        part, requests = bytes(3 << 20), itertools.count()
-        settings = """generator.layers = ["linear 2"]
-                      discriminator.layers = [{layer = "pretrained", model = "timm/resnet18.a1_in1k"}, "linear heads"]"""
-
-        def answer(_) -> Iterator[wire.ServerFrame]:
-            offer = {"run": "ab", "others": [], "missing_sites": 0, "settings": settings}
-            yield wire.ServerFrame(accept=part if next(requests) else json.dumps(offer).encode())
-
-        run = Run(self, 1).join("a", down=answer, flags=["--check"])
-        self.assertEqual(run.exit_code("a"), 3, run.log("a"))
-        self.assertIn("SHA-256", run.log("a"))
-        self.assertEqual(next(requests), 2 + self.limit // len(part))
+        part, layers = bytes(3 << 20), '[{layer = "pretrained", model = "timm/resnet18.a1_in1k"}, "linear heads"]'
+        code, log, parts = self.check_offer(f"discriminator.layers = {layers}", later_answer=part)
+        self.assertEqual(code, 3, log)
+        self.assertIn("SHA-256", log)
+        self.assertEqual(parts, self.limit // len(part) + 1)
 
 
 if __name__ == "__main__":
