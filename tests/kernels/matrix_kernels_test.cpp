@@ -284,7 +284,7 @@ TEST_P(GemmTest, DoesNotDependOnThreadsOrNeighbors) {
 }
 
 // The CPU splits its own GEMMs into as many strips as it has threads. These shapes reach each kernel, with strips
-// of rows and of columns. The last is oneDNN's, whose AVX-512 kernels round it differently in narrow strips.
+// of rows and of columns. "small weights" is oneDNN's, whose AVX-512 kernels round it differently in narrow strips.
 TEST(Gemm, IsBitwiseIdenticalForAnyNumberOfThreads) {
   const GemmCase cases[] = {{"tiny batch", 1, 7, 1301, 523, true},    {"small batch", 1, 20, 523, 784},
                             {"whole vectors", 1, 32, 1030, 1025},     {"tall", 1, 499, 61, 200, true},

@@ -202,12 +202,12 @@ def wide_extractor(features: int) -> str:
     return "eval x.npz --data x.npz --extractor wide.safetensors"
 
 
-def large_strip(size: int) -> str:
-    """Returns a command for a TIFF file whose header claims one strip of more than `size` bytes, in 1,024 bands of doubles."""
-    tifffile.imwrite("x.tif", RANDOM.random((8, 8, 1024)), compression="zlib", photometric="minisblack", planarconfig="contig", metadata=None,
-                     rowsperstrip=8)
+def many_bands(values: int, dtype: type = np.uint8) -> str:
+    """Returns a command for a TIFF file whose header claims one strip of more than this many `values`, in 1,024 bands."""
+    tifffile.imwrite("x.tif", (256 * RANDOM.random((8, 8, 1024))).astype(dtype), compression="zlib", photometric="minisblack", planarconfig="contig",
+                     metadata=None, rowsperstrip=8)
     with tifffile.TiffFile("x.tif", mode="r+b") as file:
-        for tag, value in ("ImageWidth", 512), ("ImageLength", size // (512 * 1024 * 8) + 1), ("RowsPerStrip", 1024):
+        for tag, value in ("ImageWidth", 512), ("ImageLength", values // (512 * 1024) + 1), ("RowsPerStrip", 1024):
             file.pages[0].tags[tag].overwrite(value)
     return "data info x.tif"
 
@@ -322,7 +322,7 @@ PROBES = {
     "tiff_ratio": Probe(large_tiff, "impossible", "tiff"),
     "tiff_bands": Probe(lambda n: info("x.tif", saved(tifffile.imwrite, np.zeros((8, 8, n), np.uint8), photometric="minisblack", planarconfig="contig")),
                         "1025", "tiff"),
-    "tiff_strip": Probe(large_strip, "strips or tiles of more than 1 GiB", "tiff"),
+    "tiff_strip": Probe(lambda n: many_bands(n // 8, np.float64), "strips or tiles of more than 1 GiB", "tiff"),
     "nifti_volume": Probe(lambda n: large_volume(2048, n // 2048**2 + 1, "--slice-axis 0"), "more than 4 GiB", "nifti"),
     "stack_values": Probe(lambda n: large_volume(2048, 2, f"--depth {n // 2048**2 + 1}"), "at most {} values", "nifti"),
     "parquet_ratio": Probe(parquet_bomb, "more than {} times its size", "parquet"),
@@ -362,7 +362,8 @@ class LimitsTest(unittest.TestCase):
         self.addCleanup(hub.shutdown)
         environment = {name: value for name, value in os.environ.items() if not name.startswith("HF_")}
         environment.update(AGON_CACHE="cache", CUDA_VISIBLE_DEVICES="", HF_HOME="hub", HF_ENDPOINT=f"http://127.0.0.1:{hub.server_port}", no_proxy="127.0.0.1")
-        for name, probe in PROBES.items():
+        in_tiff = "stack_values", Probe(many_bands, "{} values", "tiff")  # The TIFF reader checks this limit too.
+        for name, probe in [*PROBES.items(), in_tiff]:
             if probe.plugin and not (BUILD / f"lib/libagon_{probe.plugin}.so").exists():
                 continue
             with self.subTest(name), tempfile.TemporaryDirectory() as folder:
