@@ -152,7 +152,7 @@ void average(World& world, BatchedModel& models, const Mixing& matrix, BatchedMo
   const ModelArrays server_arrays = ModelArrays::of(server, /*with_optimizer_state=*/false);
 
   // Average only the models that the server accepts as valid.
-  Router::Models sent = world.router().of_owners(arrays, options.precision);
+  Router::Models sent = world.router().of_senders(arrays, senders, options.precision);
   const std::vector<bool> accepted = world.router().screen(sent, senders, models);
   ops::Mix::Rows mean = mean_of_accepted(matrix.mean(), accepted);
 
@@ -197,7 +197,8 @@ void recv(World& world, int64_t worker, BatchedModel& models, BatchedModel& serv
           Precision precision) {
   check_pair("recv", server, models);
   const int64_t sender = world.membership().owner_index(worker);
-  Router::Models sent = world.router().of_owners(ModelArrays::of(models, /*with_optimizer_state=*/false), precision);
+  const ModelArrays from = ModelArrays::of(models, /*with_optimizer_state=*/false);
+  Router::Models sent = world.router().of_senders(from, {sender}, precision);
   const bool accepted = world.router().screen(sent, {sender}, models).front();
   // A "sum" of this one model, computed on the server, brings the model there.
   const Router::Models received = world.router().combine(sent, *selection({sender}), {Membership::server_rank()});

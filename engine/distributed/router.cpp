@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <map>
+#include <ranges>
 
 #include "engine/distributed/iteration_rng.h"
 #include "kernels/common/mixing.h"
@@ -159,7 +160,7 @@ void aggregate(Device& device, const Aggregation& aggregation, int64_t count, St
 
 // ---- Building blocks ------------------------------------------------------------------------------------------------
 
-void Router::round_to(Precision precision, Leg leg, const ModelArrays& arrays, int64_t replicas) {
+void Router::round_to(Precision precision, Leg leg, const ModelArrays& arrays, int64_t replicas, int64_t first) {
   if (precision != Precision::kBf16 || replicas == 0) return;
   for (const ModelArrays::Array<float>& array : {arrays.weights, arrays.state, arrays.moment1, arrays.moment2})
     if (array.count > 0)
@@ -168,7 +169,7 @@ void Router::round_to(Precision precision, Leg leg, const ModelArrays& arrays, i
                         .replicas = replicas,
                         .rows = 1,
                         .cols = array.count,
-                        .x = array.rows.slice(0, replicas),
+                        .x = array.rows.slice(first, replicas),
                         .key = world_.rng().server_key(RandomStream::kRounding, static_cast<uint32_t>(leg))});
 }
 
@@ -223,6 +224,17 @@ Router::Models Router::of_owners(const ModelArrays& arrays, Precision precision)
   round_to(precision, Leg::kUpload, arrays, std::ssize(world_.membership().local_workers()));
   Models models{.arrays = arrays, .at = {}, .workers = world_.membership().owners(), .precision = precision};
   for (const int64_t worker : models.workers) models.at.push_back(location_of(worker));
+  return models;
+}
+
+Router::Models Router::of_senders(const ModelArrays& arrays, const std::vector<int64_t>& senders, Precision precision) {
+  Models models = of_owners(arrays);
+  models.precision = precision;
+  std::vector<int64_t> rows;
+  for (const int64_t sender : senders)
+    if (const Location& at = models.at.at(sender); at.rank == rank()) rows.push_back(at.replica.index());
+  for (const auto adjacent : rows | std::views::chunk_by([](int64_t a, int64_t b) { return a + 1 == b; }))
+    round_to(precision, Leg::kUpload, arrays, std::ssize(adjacent), adjacent.front());
   return models;
 }
 

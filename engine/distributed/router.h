@@ -96,6 +96,8 @@ class Router {
   Location location_of(int64_t worker) const;
   /// Rounds the local replicas `arrays` to `precision`, and returns where the models of all workers are.
   Models of_owners(const ModelArrays& arrays, Precision precision = Precision::kFp32);
+  /// Works like of_owners(), but rounds only the models with the indices `senders`. No other model may be sent.
+  Models of_senders(const ModelArrays& arrays, const std::vector<int64_t>& senders, Precision precision);
 
   // Stage 1 (screening.cpp). Only the server learns what is dropped, unless stated otherwise.
 
@@ -137,8 +139,8 @@ class Router {
 
   // Building blocks, also for batches and feedback.
 
-  /// Rounds the first `replicas` rows of `arrays` to `precision`.
-  void round_to(Precision precision, Leg leg, const ModelArrays& arrays, int64_t replicas);
+  /// Rounds `replicas` rows of `arrays`, from row `first` on, to `precision`.
+  void round_to(Precision precision, Leg leg, const ModelArrays& arrays, int64_t replicas, int64_t first = 0);
   /// Returns an empty batch of messages. Use one at a time.
   MessageBatch messages(const Compression& compression) { return {world_.transport(), packed_, compression}; }
   /// Returns an empty batch of messages for models that are sent in `precision`.

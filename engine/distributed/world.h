@@ -266,7 +266,8 @@ class World {
   void broadcast(const Model& server, const Model& model, Precision precision = Precision::kFp32);
   /// Copies the model `server` to the `model` of one worker, and rounds both to `precision`.
   void send(int64_t worker, const Model& server, const Model& model, Precision precision = Precision::kFp32);
-  /// Copies the `model` of one worker to the model `server`. In a run with untrusted sites, ignores an invalid model.
+  /// Copies the `model` of one worker to the model `server`, and rounds both to `precision`. In a run with untrusted
+  /// sites, ignores an invalid model.
   void recv(int64_t worker, const Model& model, const Model& server, Precision precision = Precision::kFp32);
 
   // Output and state.

@@ -180,6 +180,25 @@ TEST(TrainingLoop, AveragesModelsWithoutParameters) {
   });
 }
 
+TEST(TrainingLoop, OnlyModelsThatAreSentAreRounded) {
+  constexpr float kExact = 1 + 0x1p-10f;  // not a bfloat16
+  World world(test_device(), 5, 1);
+  const Model model = world.worker_model(gain()), server = world.server_model(gain());
+  const auto rounded_by = [&](const auto& collective) {
+    model.set_weights(world.broadcast(world.full(1, {}, kExact)));
+    collective();
+    std::vector<int64_t> rounded;
+    for (int64_t n = 0; n < 5; ++n)
+      if (weight_of(model, n) != kExact) rounded.push_back(n);
+    return rounded;
+  };
+  EXPECT_EQ(rounded_by([&] { world.recv(3, model, server, Precision::kBf16); }), std::vector<int64_t>{3});
+  EXPECT_EQ(weight_of(server), weight_of(model, 3));
+  const Mixing mean = Mixing::average(5, {1, 0, 1, 1, 0}, {false, true, false, false, false});
+  EXPECT_EQ(rounded_by([&] { world.average(model, mean, server, {.precision = Precision::kBf16}); }),
+            (std::vector<int64_t>{0, 1, 2, 3}));
+}
+
 TEST(TrainingLoop, AScatterCompressesAndAggregates) {
   World world(test_device(), 4, 1);
   const Value x = world.from_host(2, kPair, {1, 2, 3, 1.001f}), labels = x.argmax();
