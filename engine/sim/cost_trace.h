@@ -65,8 +65,11 @@ class CostTrace {
 
   /// Returns true if the iteration is a multiple of `every` (never if `every` is 0), and registers that period.
   bool due(int64_t every);
-  /// Declares that computation or traffic may change at `iteration`, for a reason that due() does not cover.
-  void mark_change_at(int64_t iteration) { next_change_ = std::min(next_change_, iteration); }
+  /// Declares that computation or traffic may change at `iteration`, for a reason that due() does not cover. Has no
+  /// effect after that iteration.
+  void mark_change_at(int64_t iteration) {
+    if (iteration >= iteration_) next_change_ = std::min(next_change_, std::max(iteration, iteration_ + 1));
+  }
   /// Declares that every `every`-th iteration has other costs. Unlike due(), it does not affect longest_period().
   void mark_change_every(int64_t every) {
     const int64_t since = iteration_ % every;

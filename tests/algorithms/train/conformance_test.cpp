@@ -99,6 +99,13 @@ struct CountsRoundsByItself {
     return 1;
   }
 };
+struct MarksInEveryIteration {  // Has no defect.
+  static double step(World& world, const Model&) {
+    for (const int64_t change : {1, 50, 100}) world.trace().mark_change_at(change);
+    if (world.iteration() >= 100) world.trace().record_send({{MessageKind::kControl, 1, 2, 100}});
+    return 1;
+  }
+};
 struct SendsDependingOnWeights {
   static double step(World& world, const Model& G) {
     if (G.batched().replicas() > 0 && G.batched().replica_weights(0)[0] != 0)
@@ -143,6 +150,7 @@ const AlgorithmRegistration bad[] = {
     AlgorithmRegistration{{"bad-forgets", "", {}, make<Bad<Forgets>>}},
     AlgorithmRegistration{{"bad-forgets-rounds", "", {}, make<Bad<ForgetsRounds>>}},
     AlgorithmRegistration{{"bad-counts-rounds", "", {}, make<Bad<CountsRoundsByItself>>}},
+    AlgorithmRegistration{{"bad-marks", "", {}, make<Bad<MarksInEveryIteration>>}},
     AlgorithmRegistration{{"bad-twice", "", {}, make<Bad<Throws>>}},
     AlgorithmRegistration{{"bad-twice", "", {}, make<Bad<Forgets>>}},
     AlgorithmRegistration{{"bad-depends-on-weights", "", {}, make<Bad<SendsDependingOnWeights>>}},
@@ -179,6 +187,13 @@ TEST(BadAlgorithms, GetHelpfulErrors) {
       EXPECT_NE(error.find(row.message), std::string::npos) << error;
     }
   }
+}
+
+TEST(Parts, ThePlanIgnoresChangesThatHavePassed) {
+  const Settings settings = settings_of(kRing, {"algorithm.name=bad-marks", "run.iterations=10000000"});
+  const nlohmann::json planned = plan(settings, shape_of(data_of(settings)));
+  EXPECT_FALSE(planned.contains("extrapolated"));
+  EXPECT_EQ(planned["traffic"]["total"][name(MessageKind::kControl)]["messages"], 10'000'000 - 99);
 }
 
 TEST(Parts, RejectInvalidCalls) {
