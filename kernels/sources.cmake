@@ -22,8 +22,8 @@ set(AGON_CPU_SOURCES
     kernels/cpu/embedding.cpp
     kernels/cpu/gemm/amx.cpp
     kernels/cpu/gemm/blocked_gemm.cpp
-    kernels/cpu/gemm/lanes_gemm.cpp
     kernels/cpu/gemm/gemm.cpp
+    kernels/cpu/gemm/lanes_gemm.cpp
     kernels/cpu/gemm/pack.cpp
     kernels/cpu/gemm/skinny_gemm.cpp
     kernels/cpu/load_batch.cpp

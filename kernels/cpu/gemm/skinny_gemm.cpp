@@ -43,10 +43,10 @@ void each_strip(int64_t columns, const Strip& strip) {
   }
 }
 
-/// Computes to[i][c] (+)= sum over t < count of factor(t, i) * panel[t][c], with panel [count, N kVector]. Calls
-/// background.advance() for each t, so that memory-bound work overlaps with the FMAs.
-template <int M, int N, class Factor, class Background>
-void panel_tile(Factor factor, const float* panel, int64_t count, float* to, int64_t ld, bool accumulate, Lanes last,
+/// Computes to[i][c] (+)= sum over t < count of a[t][i] * panel[t][c], with a [count, kBlockRows] and panel
+/// [count, N kVector]. Calls background.advance() for each t, so that memory-bound work overlaps with the FMAs.
+template <int M, int N, class Background>
+void panel_tile(const float* a, const float* panel, int64_t count, float* to, int64_t ld, bool accumulate, Lanes last,
                 Background& background) {
   Vector sum[M][N];
   float* row[M];
@@ -55,7 +55,7 @@ void panel_tile(Factor factor, const float* panel, int64_t count, float* to, int
   Background local = background;  // a local copy stays in registers
   for (int64_t t = 0; t < count; ++t, panel += N * kVector) {
     local.advance();
-    add_outer<float>(sum, panel, [&](int i) { return splat(factor(t, i)); });
+    add_outer<float>(sum, panel, [&](int i) { return splat(a[t * kBlockRows + i]); });
   }
   background = local;
   store(sum, row, last);
@@ -186,8 +186,7 @@ class OuterProducts {
     }
     each_strip(p_.n, [&]<int N>(int64_t j, Lanes last) {
       each_tile(height, [&]<int M>(int64_t i) {
-        const auto factor = [a = factors_ + i](int64_t t, int l) { return a[t * kBlockRows + l]; };
-        panel_tile<M, N>(factor, strips_ + j * p_.k, p_.k, to + i * p_.ldc + j, p_.ldc, p_.accumulate, last,
+        panel_tile<M, N>(factors_ + i, strips_ + j * p_.k, p_.k, to + i * p_.ldc + j, p_.ldc, p_.accumulate, last,
                          background);
       });
     });
