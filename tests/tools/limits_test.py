@@ -27,13 +27,14 @@ from typing import NamedTuple
 
 ROOT = Path(__file__).resolve().parents[2]
 sys.dont_write_bytecode = True
-sys.path.insert(0, str(ROOT / "tools/dev/lib"))
+sys.path[:0] = [str(ROOT / "tools/dev/lib"), str(ROOT / "tests/support")]
 import interpreter  # noqa: E402
 
 interpreter.require_or_skip("PIL", "numpy", "h5py", "tifffile")
 import h5py  # noqa: E402
 import numpy as np  # noqa: E402
 import tifffile  # noqa: E402
+from packed_file import DTYPES, read_packed  # noqa: E402
 from PIL import Image  # noqa: E402
 
 BUILD = Path(sys.argv.pop(1)).absolute()
@@ -72,6 +73,17 @@ def saved(save: Callable[..., object], *arguments: object, **keywords: object) -
 def safetensors(header: dict[str, object], data: bytes = b"") -> bytes:
     text = json.dumps(header).encode()
     return struct.pack("<Q", len(text)) + text + data
+
+
+def repacked(contents: dict[str, str | np.ndarray]) -> bytes:
+    """Returns a safetensors file of the metadata and the tensors that read_packed() has returned, without their checksums."""
+    header = {"__metadata__": {key: value for key, value in contents.items() if isinstance(value, str) and "checksum" not in key}}
+    names, data = {np.dtype(dtype): name for name, dtype in DTYPES.items()}, b""
+    for name, tensor in contents.items():
+        if isinstance(tensor, np.ndarray):
+            header[name] = {"dtype": names[tensor.dtype], "shape": tensor.shape, "data_offsets": [len(data), len(data) + tensor.nbytes]}
+            data += tensor.tobytes()
+    return safetensors(header, data)
 
 
 def sample(side: int, flags: str) -> str:
@@ -192,13 +204,9 @@ def wide_extractor(features: int) -> str:
     layers = [f"interpolate size=1,{features}", "flatten", "linear 2"]
     subprocess.run([BUILD / "bin/agon", "extractor", "--data", arrays(labels=np.arange(20) % 2).split()[-1], "--epochs", "1", "--out", "good.safetensors"],
                    check=True, capture_output=True)
-    good = Path("good.safetensors").read_bytes()
-    metadata = json.loads(good[8:8 + struct.unpack_from("<Q", good)[0]])["__metadata__"]
-    metadata = {key: value for key, value in metadata.items() if "checksum" not in key}
+    metadata = {key: value for key, value in read_packed("good.safetensors").items() if isinstance(value, str)}
     metadata["card"] = json.dumps({**json.loads(metadata["card"]), "layers": json.dumps(layers)})
-    tensors = {"2.weight": {"dtype": "F32", "shape": [2, features], "data_offsets": [0, 8 * features]},
-               "2.bias": {"dtype": "F32", "shape": [2], "data_offsets": [8 * features, 8 * features + 8]}}
-    put("wide.safetensors", safetensors({"__metadata__": metadata, **tensors}, bytes(8 * features + 8)))
+    put("wide.safetensors", repacked(metadata | {"2.weight": np.zeros((2, features), np.float32), "2.bias": np.zeros(2, np.float32)}))
     return "eval x.npz --data x.npz --extractor wide.safetensors"
 
 
@@ -221,16 +229,8 @@ def large_volume(side: int, slices: int, flags: str) -> str:
 
 def many_modes(modes: int) -> str:
     subprocess.run([BUILD / "bin/agon", "data", "synth", "ring", "ring.safetensors", "--count", "2000"], check=True, capture_output=True)
-    good = Path("ring.safetensors").read_bytes()
-    size = struct.unpack_from("<Q", good)[0]
-    header, data = json.loads(good[8:8 + size]), good[8 + size:]
-    tensors = {name: (entry, data[slice(*entry["data_offsets"])]) for name, entry in header.items() if name != "__metadata__"}
-    tensors["centers"] = {"dtype": "F32", "shape": [modes, 2]}, RANDOM.random(2 * modes, np.float32).tobytes()
-    header, data = {"__metadata__": {key: value for key, value in header["__metadata__"].items() if "checksum" not in key}}, b""
-    for name, (entry, contents) in tensors.items():
-        header[name] = {**entry, "data_offsets": [len(data), len(data) + len(contents)]}
-        data += contents
-    return "train md-gan-ring-mlp --iterations 1 --out run --data " + put("x.safetensors", safetensors(header, data))
+    contents = read_packed("ring.safetensors") | {"centers": RANDOM.random((modes, 2), np.float32)}
+    return "train md-gan-ring-mlp --iterations 1 --out run --data " + put("x.safetensors", repacked(contents))
 
 
 def many_cells(cells: int) -> str:
@@ -344,9 +344,13 @@ PROBES = {
 }
 
 
-def cap() -> None:
+def cap_memory() -> None:
     os.sched_setaffinity(0, sorted(os.sched_getaffinity(0))[:2])  # The stacks of threads count as memory.
     resource.setrlimit(resource.RLIMIT_DATA, (MEMORY, MEMORY))
+
+
+def cap() -> None:
+    cap_memory()
     resource.setrlimit(resource.RLIMIT_CPU, (SECONDS, SECONDS))
 
 
@@ -376,7 +380,7 @@ class LimitsTest(unittest.TestCase):
     def test_a_run_beyond_the_cap_is_told_a_batch_that_fits(self) -> None:
         def agon(*words: str) -> str:
             done = subprocess.run([BUILD / "bin/agon", *words, "md-gan-strokes-mlp", "--device", "cpu", "--iterations", "2", "--set", "run.evaluate_every=0"],
-                                  capture_output=True, text=True, timeout=120, preexec_fn=cap)
+                                  capture_output=True, text=True, timeout=120, preexec_fn=cap_memory)
             self.assertEqual(done.returncode, 0, done.stderr)
             return done.stderr
         (advice,) = re.findall(r"may use only 0.3 GiB; pass (--set) (algorithm.batch_size=\d+)", agon("plan", "--set", "algorithm.batch_size=4000"))

@@ -27,7 +27,7 @@ import unittest
 import unittest.mock
 from pathlib import Path
 
-from protocol_test import BUILD, LIMIT, call, grpc, reserve_port, serialize, wire
+from protocol_test import BUILD, LIMIT, call, grpc, offer_of, reserve_port, serialize, wire
 
 CASES = int(os.environ.get("AGON_FUZZ_CASES", 7))
 SEED = os.environ.get("AGON_FUZZ_SEED", "1")
@@ -502,9 +502,8 @@ class HostileServer(unittest.TestCase):
 
     def test_sends_another_model_than_the_pinned_one(self):
         def play(requests, context):
-            offer = {"run": "ab", "others": [], "missing_sites": 0,
-                     "settings": 'generator.layers = ["linear 2"]\ndiscriminator.layers = [{layer = "pretrained", model = "timm/resnet18.a1_in1k"}]'}
-            yield wire.ServerFrame(accept=b"{}" if b"model_file" in next(requests).join.metadata else json.dumps(offer).encode())
+            offer = offer_of('generator.layers = ["linear 2"]\ndiscriminator.layers = [{layer = "pretrained", model = "timm/resnet18.a1_in1k"}]')
+            yield wire.ServerFrame(accept=b"{}") if b"model_file" in next(requests).join.metadata else offer
             list(requests)
 
         with contextlib.ExitStack() as stack:

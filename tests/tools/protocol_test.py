@@ -80,6 +80,17 @@ def call(port, frames, method="/agon.wire.Coordinator/Run", **options):
     return stream(frames, wait_for_ready=True, timeout=LIMIT, **options)
 
 
+def claim(name="c", shape=(1, 8, 8), classes=("x", "y"), workers=1, participates=False, count=9):
+    """Returns the request of a site whose workers each claim `count` images of every class."""
+    metadata = {"site": name, "shape": shape, "points": False, "classes": classes, "workers": [[count] * len(classes)] * workers}
+    return wire.Join(version=wire.VERSION_CURRENT, name=name.encode(), metadata=json.dumps(metadata).encode(), participates=participates)
+
+
+def offer_of(settings, **fields):
+    """Returns the frame in which a server offers a run with `settings`."""
+    return wire.ServerFrame(accept=json.dumps({"run": "ab", "others": [], "missing_sites": 0, "settings": settings, **fields}).encode())
+
+
 def heartbeats(join):
     yield wire.ClientFrame(join=join)
     while not time.sleep(0.1):
@@ -269,8 +280,7 @@ class HostileSite(Test):
         run = Run(self, 2, preset="auto", defaults=["run.threads=1"])
 
         def check(shape, classes=("x", "y"), count=1000, workers=1):
-            claim = {"site": "c", "shape": shape, "points": False, "classes": classes, "workers": [[count] * len(classes)] * workers}
-            return visit(run.port, wire.Join(version=wire.VERSION_CURRENT, name=b"c", metadata=json.dumps(claim).encode()), "accept")
+            return visit(run.port, claim("c", shape, classes, workers, count=count), "accept")
 
         self.assertIn("values in a sample", check([2**31 - 1] * 3))
         self.assertIn("bytes of metadata", check([1, 8, 8], ["x" * 200] * 10000))
@@ -389,14 +399,14 @@ class HostileSite(Test):
 class HostileServer(Test):
     def offer(self, run, name, settings, as_manifest=False, more=(), **options):
         """Lets the site `name` check an offer with `settings`, or one of a run whose manifest has them."""
-        offer = {"run": "ab", "others": [], "missing_sites": 0, "settings": "" if as_manifest else settings, **dict(more)}
+        fields = dict(more)
 
         def answer(_):
             if as_manifest:
                 metadata = json.loads(run.log(name + "-parts/audit.jsonl").splitlines()[0])["metadata"]
-                offer["manifest"] = json.dumps({"sites": [json.dumps(metadata)], "settings": settings, "resumes": False,
-                                                "pretrained": [False, False]})
-            yield wire.ServerFrame(accept=json.dumps(offer).encode())
+                fields["manifest"] = json.dumps({"sites": [json.dumps(metadata)], "settings": settings, "resumes": False,
+                                                 "pretrained": [False, False]})
+            yield offer_of("" if as_manifest else settings, **fields)
             time.sleep(0.5)
 
         run.join(name, down=answer, flags=["--check"], **options)

@@ -17,7 +17,7 @@ from collections.abc import Iterable, Iterator
 
 sys.dont_write_bytecode = True
 import protocol_test  # noqa: E402
-from protocol_test import LIMIT, call, grpc, heartbeats, once, visit, wire  # noqa: E402
+from protocol_test import LIMIT, call, claim, grpc, heartbeats, offer_of, once, visit, wire  # noqa: E402
 
 REFERENCE = runpy.run_path(str(pathlib.Path(__file__).resolve().parents[2] / "tools/dev/limits-reference"))
 LIMITS = {limit.name: limit.values() for limit in REFERENCE["SECTIONS"]["Sites"]}
@@ -31,11 +31,6 @@ class Run(protocol_test.Run):
         super().start(name, *words, prefix=[*cap, *prefix])
 
 
-def claim(name="c", shape=(1, 8, 8), classes=("x", "y"), workers=1, participates=False):
-    metadata = {"site": name, "shape": shape, "points": False, "classes": classes, "workers": [[9] * len(classes)] * workers}
-    return wire.Join(version=wire.VERSION_CURRENT, name=name.encode(), metadata=json.dumps(metadata).encode(), participates=participates)
-
-
 def numbers(count: int) -> list[str]:
     return [str(k) for k in range(count)]
 
@@ -47,10 +42,10 @@ class Test(protocol_test.Test):
     def check_offer(self, settings: str, others: Iterable[str] = (), later_answer: bytes = b"") -> tuple[int, str, int]:
         """Returns the exit code and the log of a site that checks an offer, and the number of its further requests."""
         requests = itertools.count()
-        offer = {"run": "ab", "others": list(others), "missing_sites": 0, "settings": 'generator.layers = ["linear 2"]\n' + settings}
+        offer = offer_of('generator.layers = ["linear 2"]\n' + settings, others=list(others))
 
         def answer(_) -> Iterator[wire.ServerFrame]:
-            yield wire.ServerFrame(accept=later_answer if next(requests) else json.dumps(offer).encode())
+            yield wire.ServerFrame(accept=later_answer) if next(requests) else offer
             time.sleep(0.1)
 
         run = Run(self, 1).join("a", down=answer, flags=["--check"])
