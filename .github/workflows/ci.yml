@@ -13,6 +13,10 @@ permissions:
 
 jobs:
   ci:
+    strategy:
+      fail-fast: false
+      matrix:
+        steps: ["", core asan]
     runs-on: ubuntu-latest
     timeout-minutes: 120
     container:
@@ -29,14 +33,15 @@ jobs:
       - uses: actions/cache@0057852bfaa89a56745cba8c7296529d2fc39830 # v4.3.0
         with:
           path: ~/.cache/ccache
-          key: ccache-${{ github.sha }}
-          restore-keys: ccache-
+          key: ccache-${{ strategy.job-index }}-${{ github.sha }}
+          restore-keys: ccache-${{ strategy.job-index }}-
       - uses: actions/cache@0057852bfaa89a56745cba8c7296529d2fc39830 # v4.3.0
+        if: matrix.steps == ''
         with:
           path: ~/.cache/agon/tidy
           key: tidy-${{ github.sha }}
           restore-keys: tidy-
-      - run: bash .ci/run
+      - run: bash .ci/run ${{ matrix.steps }}
         timeout-minutes: 90
 
   release-check:  # Together, the steps can exceed the six hours that a job may take.
@@ -63,8 +68,8 @@ jobs:
       - uses: actions/cache/restore@0057852bfaa89a56745cba8c7296529d2fc39830 # v4.3.0
         with:
           path: ~/.cache/ccache
-          key: ccache-${{ github.sha }}
-          restore-keys: ccache-
+          key: ccache-0-${{ github.sha }}
+          restore-keys: ccache-0-
       - run: bash tools/dev/lib/setup.sh build test references venv
       - run: tools/release-check ${{ matrix.steps }}
 
