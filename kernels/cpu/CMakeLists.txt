@@ -59,6 +59,8 @@ foreach(level ${levels})
   target_include_directories(${library} PRIVATE ${PROJECT_SOURCE_DIR} ${DNNL_INCLUDE_DIR})
   target_compile_options(${library} PRIVATE ${options} ${instructions})
   target_link_libraries(${library} PRIVATE fmt::fmt Threads::Threads OpenMP::OpenMP_CXX ${DNNL_LIBRARY})
+  # The baseline converts _Float16 by calls, which an older system's libgcc_s lacks. So they come from the static libgcc.
+  target_link_libraries(${library} PRIVATE gcc)
   # Bind to this library's copies of inline functions, which use its instruction set, not to those of libagon.so.
   target_link_options(${library} PRIVATE -Wl,-Bsymbolic-functions)
   target_precompile_headers(${library} PRIVATE <fmt/format.h> <algorithm> <functional> <memory> <vector>)
