@@ -123,7 +123,7 @@ void mix(World& world, BatchedModel& models, const Mixing& matrix, MessageKind k
   const ModelArrays arrays = ModelArrays::of(models, with_optimizer_state);
 
   // With untrusted workers, the server first takes copies of the models, and removes invalid ones from the matrix.
-  Router::Models sent = world.router().of_owners(arrays, precision);
+  Router::Models sent = world.router().of_senders(arrays, Router::senders_in(matrix), precision);
   const std::shared_ptr<const ops::Mix::Rows> valid_matrix = world.router().screen_mixing(sent, models, matrix);
   std::optional<int> summing_rank;
   if (route == Route::kServer && !sent.is_copy) summing_rank = Membership::server_rank();

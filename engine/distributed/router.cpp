@@ -1,6 +1,7 @@
 #include "engine/distributed/router.h"
 
 #include <algorithm>
+#include <functional>
 #include <map>
 #include <ranges>
 
@@ -173,6 +174,12 @@ void Router::round_to(Precision precision, Leg leg, const ModelArrays& arrays, i
                         .key = world_.rng().server_key(RandomStream::kRounding, static_cast<uint32_t>(leg))});
 }
 
+void Router::round_rows(Precision precision, Leg leg, const ModelArrays& arrays, std::vector<int64_t> rows) {
+  std::ranges::sort(rows);
+  for (const auto adjacent : rows | std::views::chunk_by([](int64_t a, int64_t b) { return a + 1 == b; }))
+    round_to(precision, leg, arrays, std::ssize(adjacent), adjacent.front());
+}
+
 ModelArrays Router::allocate(Storage& storage, ModelArrays like, int64_t rows) {
   // Count the values of each type, reserve one block per type, and lay the arrays out in it one after another.
   int64_t floats = 0;
@@ -220,9 +227,8 @@ Router::Location Router::location_of(int64_t worker) const {
   return {world_.membership().rank_of(worker), world_.membership().replica_of(worker)};
 }
 
-Router::Models Router::of_owners(const ModelArrays& arrays, Precision precision) {
-  round_to(precision, Leg::kUpload, arrays, std::ssize(world_.membership().local_workers()));
-  Models models{.arrays = arrays, .at = {}, .workers = world_.membership().owners(), .precision = precision};
+Router::Models Router::of_owners(const ModelArrays& arrays) const {
+  Models models{.arrays = arrays, .at = {}, .workers = world_.membership().owners()};
   for (const int64_t worker : models.workers) models.at.push_back(location_of(worker));
   return models;
 }
@@ -233,9 +239,23 @@ Router::Models Router::of_senders(const ModelArrays& arrays, const std::vector<i
   std::vector<int64_t> rows;
   for (const int64_t sender : senders)
     if (const Location& at = models.at.at(sender); at.rank == rank()) rows.push_back(at.replica.index());
-  for (const auto adjacent : rows | std::views::chunk_by([](int64_t a, int64_t b) { return a + 1 == b; }))
-    round_to(precision, Leg::kUpload, arrays, std::ssize(adjacent), adjacent.front());
+  round_rows(precision, Leg::kUpload, arrays, std::move(rows));
   return models;
+}
+
+std::vector<int64_t> Router::senders_in(const Mixing& matrix) {
+  const ops::Mix::Rows& rows = matrix.rows();
+  std::vector<int64_t> senders;
+  std::vector<bool> is_listed(matrix.workers(), false);
+  for (int64_t i = 0; i < matrix.workers(); ++i) {
+    if (matrix.identity_row(i)) continue;
+    for (int64_t e = rows.begin[i]; e < rows.begin[i + 1]; ++e) {
+      const int64_t sender = rows.column[e];
+      if (!is_listed[sender]) senders.push_back(sender);
+      is_listed[sender] = true;
+    }
+  }
+  return senders;
 }
 
 void Router::move_to_server(Models& models, const std::vector<int64_t>& senders) {
@@ -322,11 +342,12 @@ void Router::deliver(const Models& models, const ModelArrays& to, const std::vec
 
 void Router::mix(const Models& models, const ModelArrays& to, const std::shared_ptr<const ops::Mix::Rows>& matrix,
                  bool averages, std::optional<int> root) {
+  const auto keeps_model = [&](int64_t i) { return keeps_row(*matrix, i, /*in_place=*/!models.is_copy); };
   if (!models.is_copy && !world_.is_distributed()) {  // All replicas are in this process, so mix them in place.
     multiply(world_.device(), matrix, to, to);
-    return round_to(models.precision, Leg::kDownload, to, matrix->rows());
+    auto changed = std::views::iota(int64_t{0}, matrix->rows()) | std::views::filter(std::not_fn(keeps_model));
+    return round_rows(models.precision, Leg::kDownload, to, std::ranges::to<std::vector>(changed));
   }
-  const auto keeps_model = [&](int64_t i) { return keeps_row(*matrix, i, /*in_place=*/!models.is_copy); };
   const auto receiver_of = [&](int64_t i) { return location_of(world_.membership().owners().at(i)); };
   std::vector<Target> targets;
   if (!averages) {  // Each worker receives the only model in its row.

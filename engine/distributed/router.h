@@ -94,10 +94,12 @@ class Router {
 
   /// Returns where the replica of `worker` is.
   Location location_of(int64_t worker) const;
-  /// Rounds the local replicas `arrays` to `precision`, and returns where the models of all workers are.
-  Models of_owners(const ModelArrays& arrays, Precision precision = Precision::kFp32);
-  /// Works like of_owners(), but rounds only the models with the indices `senders`. No other model may be sent.
+  /// Returns where the models of all workers are; `arrays` are the local replicas.
+  Models of_owners(const ModelArrays& arrays) const;
+  /// Works like of_owners(), and rounds the models with the indices `senders` to `precision`. No other may be sent.
   Models of_senders(const ModelArrays& arrays, const std::vector<int64_t>& senders, Precision precision);
+  /// Returns the models that occur in the rows of `matrix` that change a model, in the order of their first occurrence.
+  static std::vector<int64_t> senders_in(const Mixing& matrix);
 
   // Stage 1 (screening.cpp). Only the server learns what is dropped, unless stated otherwise.
 
@@ -169,6 +171,8 @@ class Router {
     if (buffer.size() < count) buffer = Buffer<T>(world_.shared_device(), count);
     return buffer.data();
   }
+  /// Rounds these `rows` of `arrays` to `precision`, with one operation for each run of adjacent rows.
+  void round_rows(Precision precision, Leg leg, const ModelArrays& arrays, std::vector<int64_t> rows);
   /// Returns arrays with the widths of those in `like`, and `rows` rows each, whose memory is in `storage`.
   ModelArrays allocate(Storage& storage, ModelArrays like, int64_t rows);
   /// Sends each requested model to the rank that requests it. `from` holds this rank's models, and `at` says where

@@ -70,21 +70,6 @@ std::vector<int64_t> all_of_them(const Router::Models& models) {
   return indices;
 }
 
-/// Returns the models that occur in the rows `receivers` of `matrix`, each once, in the order of their first
-/// occurrence.
-std::vector<int64_t> senders_to(const std::vector<int64_t>& receivers, const Mixing& matrix) {
-  const ops::Mix::Rows& rows = matrix.rows();
-  std::vector<int64_t> senders;
-  std::vector<bool> is_listed(matrix.workers(), false);
-  for (const int64_t i : receivers)
-    for (int64_t e = rows.begin[i]; e < rows.begin[i + 1]; ++e) {
-      const int64_t sender = rows.column[e];
-      if (!is_listed[sender]) senders.push_back(sender);
-      is_listed[sender] = true;
-    }
-  return senders;
-}
-
 /// Returns whether row `i` has a model of another worker that was not dropped.
 bool has_valid_peer(const ops::Mix::Rows& rows, int64_t i, const std::vector<bool>& is_dropped) {
   for (int64_t e = rows.begin[i]; e < rows.begin[i + 1]; ++e)
@@ -178,7 +163,7 @@ std::shared_ptr<const ops::Mix::Rows> Router::screen_mixing(Models& models, cons
   for (int64_t i = 0; i < matrix.workers(); ++i)
     if (!matrix.identity_row(i)) receivers.push_back(i);
   if (receivers.empty()) return matrix.shared_rows();
-  const std::vector<int64_t> senders = senders_to(receivers, matrix);
+  const std::vector<int64_t> senders = senders_in(matrix);
   const std::vector<bool> accepted = screen(models, senders, like);
   std::vector<bool> is_dropped(matrix.workers(), false);
   for (size_t s = 0; s < senders.size(); ++s) is_dropped[senders[s]] = !accepted[s];

@@ -199,6 +199,31 @@ TEST(TrainingLoop, OnlyModelsThatAreSentAreRounded) {
             (std::vector<int64_t>{0, 1, 2, 3}));
 }
 
+TEST(TrainingLoop, MixingRoundsOnlySendersAndReceiversOnAnyPlacement) {
+  constexpr float kExact = 1 + 0x1p-10f;  // not a bfloat16
+  // Worker 1 receives the mean of 1 and 3, and worker 4 the model of 3. Workers 0 and 2 take no part.
+  const Mixing matrix =
+      Mixing::matrix({{1, 0, 0, 0, 0}, {0, 0.5, 0, 0.5, 0}, {0, 0, 1, 0, 0}, {0, 0, 0, 1, 0}, {0, 0, 0, 1, 0}});
+  const auto mixed_by = [&](int process_count) {
+    std::vector<float> weights;
+    run_as_processes(process_count, [&](std::shared_ptr<Communicator> processes) {
+      World world(open_device("cpu", 1), 5, 1, {processes});
+      const Model model = world.worker_model(gain());
+      model.set_weights(world.broadcast(world.full(1, {}, kExact)));
+      world.mix(model, matrix, {.route = Route::kServer, .precision = Precision::kBf16});
+      const std::vector<float> gathered = world.gather(model.weights()).to_host();
+      if (world.is_server()) weights = gathered;
+    });
+    return weights;
+  };
+  const std::vector<float> alone = mixed_by(1);
+  ASSERT_EQ(alone.size(), 5U);
+  for (const int worker : {0, 2}) EXPECT_EQ(alone[worker], kExact);
+  for (const int worker : {1, 3, 4}) EXPECT_TRUE(alone[worker] == 1 || alone[worker] == 1 + 0x1p-7f) << alone[worker];
+  EXPECT_EQ(mixed_by(3), alone);
+  EXPECT_EQ(mixed_by(6), alone);
+}
+
 TEST(TrainingLoop, AScatterCompressesAndAggregates) {
   World world(test_device(), 4, 1);
   const Value x = world.from_host(2, kPair, {1, 2, 3, 1.001f}), labels = x.argmax();
