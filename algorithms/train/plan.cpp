@@ -157,9 +157,11 @@ class DryRun {
  private:
   // A dry run limits its own running time by counting "effort", in units of about half a microsecond.
   static constexpr double kMaxEffort = 3e6;
-  static constexpr double kOperation = 1;  ///< Effort of a device operation.
-  static constexpr double kMessage = 4;    ///< Effort of a message that the algorithm sends.
-  static constexpr double kTimed = 0.1;    ///< Effort of a message that is only replayed on the simulated clock.
+  /// Effort of a device operation. It takes about 2.5 units, but that could cut short the dry runs of `agon check` and
+  /// `run.tflop`.
+  static constexpr double kOperation = 1;
+  static constexpr double kMessage = 4;  ///< Effort of a message that the algorithm sends.
+  static constexpr double kTimed = 0.1;  ///< Effort of a message that is only replayed on the simulated clock.
 
   World& world() { return context.world(); }
   const Cost& counted() const { return static_cast<const CountingDevice&>(*context.device()).total(); }
