@@ -25,7 +25,7 @@ import interpreter  # noqa: E402
 MODULES = ("numpy", "h5py") if interpreter.with_modules("numpy", "h5py") else ("numpy",)
 interpreter.require_or_skip(*MODULES)
 import numpy as np  # noqa: E402
-from packed_file import DTYPES, read_packed  # noqa: E402
+from packed_file import packed, read_packed  # noqa: E402
 
 BUILD = pathlib.Path(sys.argv.pop(1)).resolve()
 RANDOM = np.random.default_rng(0)
@@ -33,16 +33,6 @@ RANDOM = np.random.default_rng(0)
 
 def pixels(*shape):
     return RANDOM.integers(0, 256, shape, np.uint8)
-
-
-def save_safetensors(path, **arrays):
-    header, data = {}, b""
-    for name, array in arrays.items():
-        dtype = next(key for key in DTYPES if array.dtype == DTYPES[key])
-        header[name] = {"dtype": dtype, "shape": array.shape, "data_offsets": [len(data), len(data) + array.nbytes]}
-        data += array.tobytes()
-    text = json.dumps(header).encode()
-    pathlib.Path(path).write_bytes(struct.pack("<Q", len(text)) + text + data)
 
 
 def save_idx(path, array):
@@ -135,7 +125,7 @@ class Reading(Case):
             notes = self.check(source, x[:, None], y.tolist())
             np.testing.assert_array_equal(read_packed("out-test.safetensors")["images"], test[:, None])
         self.assertRegex(notes, "Not used: .*val_images.*val_labels")
-        save_safetensors("as-is.safetensors", images=x, labels=y[:, None])
+        pathlib.Path("as-is.safetensors").write_bytes(packed({"images": x, "labels": y[:, None]}))
         self.check("as-is.safetensors", x[:, None], y.tolist())
         self.assertIn("2 classes", self.agon("data info as-is.safetensors"))
 

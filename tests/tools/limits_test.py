@@ -34,7 +34,7 @@ interpreter.require_or_skip("PIL", "numpy", "h5py", "tifffile")
 import h5py  # noqa: E402
 import numpy as np  # noqa: E402
 import tifffile  # noqa: E402
-from packed_file import DTYPES, read_packed  # noqa: E402
+from packed_file import packed, read_packed  # noqa: E402
 from PIL import Image  # noqa: E402
 
 BUILD = Path(sys.argv.pop(1)).absolute()
@@ -70,28 +70,23 @@ def saved(save: Callable[..., object], *arguments: object, **keywords: object) -
     return file.getvalue()
 
 
-def safetensors(header: dict[str, object], data: bytes = b"") -> bytes:
-    text = json.dumps(header).encode()
-    return struct.pack("<Q", len(text)) + text + data
+def with_axes(count: int) -> bytes:
+    """Returns a safetensors file of one byte, which has `count` axes. NumPy allows too few."""
+    header = json.dumps({"images": {"dtype": "U8", "shape": [1] * count, "data_offsets": [0, 1]}}).encode()
+    return struct.pack("<Q", len(header)) + header + b"\0"
 
 
 def repacked(contents: dict[str, str | np.ndarray]) -> bytes:
     """Returns a safetensors file of the metadata and the tensors that read_packed() has returned, without their checksums."""
-    header = {"__metadata__": {key: value for key, value in contents.items() if isinstance(value, str) and "checksum" not in key}}
-    names, data = {np.dtype(dtype): name for name, dtype in DTYPES.items()}, b""
-    for name, tensor in contents.items():
-        if isinstance(tensor, np.ndarray):
-            header[name] = {"dtype": names[tensor.dtype], "shape": tensor.shape, "data_offsets": [len(data), len(data) + tensor.nbytes]}
-            data += tensor.tobytes()
-    return safetensors(header, data)
+    return packed({key: value for key, value in contents.items() if "checksum" not in key})
 
 
 def sample(side: int, flags: str) -> str:
     """Returns `agon sample` for a generator of color images of this `side`."""
     layers = [{"layer": "linear", "out_features": 3072, "bias": False}, {"layer": "reshape", "height": 32, "width": 32, "channels": 3},
               {"layer": "interpolate", "size": side}]
-    put("model/model.safetensors", safetensors({"__metadata__": {"kind": "agon generator", "latent": "4", "classes": "0", "layers": json.dumps(layers)},
-                                                "0.weight": {"dtype": "F32", "shape": [3072, 4], "data_offsets": [0, 49152]}}, bytes(49152)))
+    put("model/model.safetensors", packed({"kind": "agon generator", "latent": "4", "classes": "0", "layers": json.dumps(layers),
+                                           "0.weight": np.zeros((3072, 4), np.float32)}))
     return f"sample model {flags}"
 
 
@@ -334,8 +329,7 @@ PROBES = {
     "npz_arrays": Probe(lambda n: info("x.npz", zip_of({f"{i}.npy": npy((0,)) for i in range(n)})), "at most {} arrays"),
     "hdf5_arrays": Probe(hdf5, "over {:,}", "hdf5"),
     "safetensors_header": Probe(lambda n: info("x.safetensors", struct.pack("<Q", n) + b"{}".ljust(n)), "claims"),
-    "safetensors_axes": Probe(lambda n: info("x.safetensors", safetensors({"images": {"dtype": "U8", "shape": [1] * n, "data_offsets": [0, 1]}}, b"\0")),
-                              "at most {} sizes"),
+    "safetensors_axes": Probe(lambda n: info("x.safetensors", with_axes(n)), "at most {} sizes"),
     "json_nesting": Probe(lambda n: image_folder(dataset_json='{"labels": null, "x": ' + "[" * (n - 1) + "]" * (n - 1) + "}"), "not valid JSON"),
     "features": Probe(wide_extractor, "at most {} features"),
     "hub_file": Probe(lambda n: f"plan md-gan-ring-mlp --download {n}/model.safetensors", "more than {} bytes", "curl"),

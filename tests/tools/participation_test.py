@@ -1,17 +1,23 @@
 #!/usr/bin/env python3
 """Every worker with data trains, and a run's outputs name only what has reached its generator.
 
-    participation_test.py BUILD [TEST...]     a folder with bin/agon; exit code 77: the build has no gRPC plugin
+    participation_test.py BUILD [TEST...]     a folder with bin/agon; exit code 77: no gRPC plugin, or no Python with numpy
 """
 import json
 import random
 import re
 import shutil
-import struct
+import sys
 import unittest
 from pathlib import Path
 
-import site_policy_test as sites
+sys.path[:0] = [str(Path(__file__).resolve().parents[2] / folder) for folder in ("tools/dev/lib", "tests/support")]
+import interpreter  # noqa: E402
+
+interpreter.require_or_skip("numpy")
+import numpy as np  # noqa: E402
+import site_policy_test as sites  # noqa: E402
+from packed_file import packed  # noqa: E402
 
 STORED_RUN = Path(__file__).resolve().parents[1] / "compatibility/0.1.0/cyclic-run"
 QUIET = "--quiet --set run.threads=1 run.evaluate_every=0 run.sample_every=0 run.checkpoint_every=0"
@@ -30,17 +36,11 @@ def pack(path, labels, side=0, seed=0):
     """Writes a packed dataset of random points, or of gray images if a side is given."""
     values, count = random.Random(f"{path.name} {seed}"), len(labels)
     if side:
-        dtype, shape, samples = "U8", [count, 1, side, side], values.randbytes(count * side * side)
+        samples = np.frombuffer(values.randbytes(count * side * side), np.uint8).reshape(count, 1, side, side)
     else:
-        dtype, shape = "F32", [count, 2, 1, 1]
-        samples = struct.pack(f"<{2 * count}f", *(values.uniform(-1, 1) for _ in range(2 * count)))
-    header = json.dumps({
-        "__metadata__": {"class_names": json.dumps(CLASSES)},
-        "labels": {"dtype": "I32", "shape": [count], "data_offsets": [0, 4 * count]},
-        "images": {"dtype": dtype, "shape": shape, "data_offsets": [4 * count, 4 * count + len(samples)]}})
-    header += " " * (-len(header) % 8)
+        samples = np.float32([values.uniform(-1, 1) for _ in range(2 * count)]).reshape(count, 2, 1, 1)
     path.parent.mkdir(exist_ok=True)
-    path.write_bytes(struct.pack("<Q", len(header)) + header.encode() + struct.pack(f"<{count}i", *labels) + samples)
+    path.write_bytes(packed({"class_names": json.dumps(CLASSES), "labels": np.int32(labels), "images": samples}))
 
 
 def pack_sites(folder, sizes, side=0):
