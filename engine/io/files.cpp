@@ -26,7 +26,9 @@
 namespace agon {
 namespace {
 
-std::string reason(int error) { return std::generic_category().message(error); }
+std::string reason(int error) {
+  return std::generic_category().message(error) + (error == EFBIG ? " for `ulimit -f` or the file system" : "");
+}
 
 /// Throws the error of a write that failed with the errno `error`: DiskFull if space ran out, and otherwise
 /// Error(kRun).

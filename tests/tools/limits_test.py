@@ -275,6 +275,8 @@ PROBES = {
     "grid_images": Probe(lambda n: sample(32, f"--count {n} --out x.png"), "at most {:,} images"),
     "grid_side": Probe(lambda n: sample(128, f"--count {n // 130 + 1} --interpolate 2 --out x.png"), "request fewer images"),
     "grid_bytes": Probe(lambda n: sample(256, f"--count {n // (3 * 256 * 256) + 1} --out x.png"), "request fewer images"),
+    "nifti_slices": Probe(lambda n: sample(32, f"--count {n} --out x.nii.gz"), "at most {} slices", "nifti"),
+    "nifti_bytes": Probe(lambda n: sample(160, f"--count {n // (3 * 160 * 160) + 1} --out x.nii.gz"), "2 GiB for a NIfTI file", "nifti"),
     "webp_side": Probe(lambda n: sample(512, f"--count {(n // 512) ** 2} --interpolate 2 --out x.webp"), "at most {} pixels a side"),
     "size": Probe(lambda n: image_folder(f"--size {n}"), "{}"),
     "synthetic": Probe(lambda n: f"data synth strokes x.safetensors --count {n}", "from 1 to {}"),

@@ -6,6 +6,7 @@
 import csv
 import json
 import os
+import re
 import resource
 import shutil
 import subprocess
@@ -198,6 +199,29 @@ class Resources(Case):
         for out in plugin_files("x.nii.gz"):
             self.assertIn("at most 32767 slices", self.agon(f"sample run --count 10000000 --out out/{out}", 2))
         self.assertEqual(os.listdir("out"), [])
+
+    def test_too_long_interpolations_are_refused_before_their_latent_vectors_are_drawn(self) -> None:
+        for flags, message in (("--count 10000000 --interpolate 100 --out out/x.npy", "--interpolate 100 makes 1,000,000,000 samples"),
+                               ("--count 100000 --interpolate 100 --out out/x.npy", "latent vectors of 10,000,000 samples need 4.1 GB"),
+                               ("--count 2000 --interpolate 10 --out out/x.png", "would hold 20,000 images")):
+            self.assertIn(message, self.agon(f"sample run {flags}", 2, limits={resource.RLIMIT_DATA: 2 * 10**8}))
+        self.agon("sample run --count 3 --out three.npz")
+        self.agon("sample run --latents three.npz --interpolate 5 --out out/x.npy")
+        self.assertEqual(len(np.load("out/x.npy")), 10)
+
+    def test_a_limit_on_the_size_of_files_covers_tables_and_headers(self) -> None:
+        np.savez("data.npz", images=RANDOM.integers(0, 256, (66, 16, 16), np.uint8), labels=np.arange(66) % 33)
+        shutil.rmtree("run")
+        self.agon(f"{TRAIN} teacher.steps=2 --data data.npz")
+        for out, flags in ("x/", "--count 300"), ("y/", "--count 1500 --no-teacher"), *((name, "--count 300 --no-teacher") for name in plugin_files("x.tif")):
+            with self.subTest(out=out):
+                self.agon(f"sample run {flags} --out {out}")
+                largest = max(path.stat().st_size for path in (Path(out), *Path(out).glob("*")) if path.is_file())
+                refusal = self.agon(f"sample run {flags} --out out/{out}", 4, limits={resource.RLIMIT_FSIZE: int(0.9 * largest)})
+                needed, allowed = map(float, re.search(r"need a file of ([\d.]+) MB, but `ulimit -f` allows only ([\d.]+) MB", refusal).groups())
+                self.assertGreater(needed, allowed)
+                self.assertFalse(os.path.exists(f"out/{out}"))
+                self.agon(f"sample run {flags} --out out/{out}", limits={resource.RLIMIT_FSIZE: int(1.01 * largest)})
 
     def test_a_late_failure_keeps_the_earlier_output(self) -> None:
         write_generator(np.full((3 * 4 * 4, 1), 1e20), (3, 4, 4))

@@ -162,6 +162,7 @@ LabeledLatents interpolate(const LabeledLatents& from, const LabeledLatents& to,
   const int64_t count = std::ssize(from.labels);
   const int64_t size = std::ssize(from.latents.vectors) / count;
   LabeledLatents paths;
+  paths.latents.vectors.reserve(count * steps * size);
   for (int64_t row = 0; row < count; ++row) {
     const float* a = &from.latents.vectors[row * size];
     const float* b = &to.latents.vectors[row * size];

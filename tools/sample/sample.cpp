@@ -14,6 +14,7 @@
 #include "datasets/class_names.h"
 #include "datasets/convert/convert.h"
 #include "datasets/float_samples.h"
+#include "datasets/io/room.h"
 #include "datasets/masks.h"
 #include "datasets/name_list.h"
 #include "datasets/parallel.h"
@@ -247,38 +248,58 @@ void check_input_ranges(const SampleArguments& arguments) {
     fail(ErrorCode::kUsage, "--truncation is {}, expected 0 to 4, such as 0.7", arguments.truncation);
 }
 
-/// Returns the interpolated inputs for --interpolate. With --latents, a path leads from each of the `count` rows of
+/// Returns the interpolated inputs for --interpolate. With --latents, a path leads from each row of
 /// `inputs` to the next row. Otherwise, a path leads from each row to a new random vector with the same label.
-LabeledLatents interpolation_paths(Generator& generator, const LabeledLatents& inputs, int64_t count,
-                                   const SampleArguments& arguments, const Frontend& frontend) {
+LabeledLatents interpolation_paths(Generator& generator, const LabeledLatents& inputs, const SampleArguments& arguments,
+                                   const Frontend& frontend) {
   const int64_t steps = *arguments.interpolate;
-  const bool has_latents_file = !arguments.latents.empty();
-  if (has_latents_file && count < 2)
-    fail(ErrorCode::kUsage, "--interpolate needs at least two latent vectors, but {} gives one", arguments.latents);
-  check_sample_count(count * steps);
-  if (!has_latents_file) {
+  if (arguments.latents.empty()) {
     LabeledLatents ends = inputs;
     const uint64_t other_seed = ~arguments.seed;  // The same seed would draw the starts again.
     ends.latents.vectors = generator.draw_latents(inputs.labels, other_seed).vectors;
     return interpolate(inputs, ends, steps);
   }
+  const int64_t count = std::ssize(inputs.labels);
   const bool has_several_classes = std::ranges::count(inputs.labels, inputs.labels[0]) < count;
   if (has_several_classes)
     frontend.print("agon: the class changes halfway between samples of different classes; --labels sets one for all\n");
   return interpolate(rows_of(inputs, 0, count - 1), rows_of(inputs, 1, count - 1), steps);
 }
 
-/// Applies --latents, --labels, --interpolate and --truncation to `generator`, and returns the label of each sample.
-/// Plain random latent vectors are normally drawn during generation. With `keeps_latents`, they are drawn here and
-/// stored in the generator, for a caller that runs the network itself.
-std::vector<int32_t> prepare_inputs(Generator& generator, const SamplingSpec& spec, const SampleArguments& arguments,
-                                    bool keeps_latents, const Frontend& frontend) {
+bool follows_from_latents(const Generator& generator) {
+  return generator.members() == 1 && generator.spec().latent > 0;
+}
+
+/// Returns how many samples `inputs` give, which are more than their rows with --interpolate.
+int64_t sample_count(const LabeledLatents& inputs, const SampleArguments& arguments) {
+  const int64_t rows = std::ssize(inputs.labels);
+  if (!arguments.interpolate) return rows;
+  return (arguments.latents.empty() ? rows : rows - 1) * *arguments.interpolate;
+}
+
+/// Throws Error(kUsage) if --interpolate makes no samples of `inputs`, too many, or more than the memory can describe.
+void check_interpolation(const LabeledLatents& inputs, const SamplingSpec& spec, const SampleArguments& arguments) {
+  const int64_t count = sample_count(inputs, arguments);
+  if (count == 0)
+    fail(ErrorCode::kUsage, "--interpolate needs at least two latent vectors, but {} gives one", arguments.latents);
+  if (count > kMaxSamples)
+    fail(ErrorCode::kUsage, "--interpolate {} makes {} samples, expected at most {}; lower it or --count",
+         *arguments.interpolate, format_count(count), format_count(kMaxSamples));
+  // The ends of the paths are held three times.
+  const int64_t vectors = count + 3 * std::ssize(inputs.labels);
+  check_memory_room(static_cast<double>(vectors) * static_cast<double>(spec.latent) * sizeof(float),
+                    fmt::format("the latent vectors of {} samples", format_count(count)),
+                    "lower --interpolate or --count");
+}
+
+/// Returns the labels of --labels or --latents, and the vectors of --latents, without drawing any. Throws Error(kUsage)
+/// if the flags do not fit `generator`.
+LabeledLatents read_inputs(const Generator& generator, const SamplingSpec& spec, const SampleArguments& arguments) {
   check_input_ranges(arguments);
   const bool has_latents_file = !arguments.latents.empty();
   const bool user_sets_latents = has_latents_file || arguments.interpolate;
-  const bool latents_determine_samples = generator.members() == 1 && spec.latent > 0;
   const bool truncates = arguments.truncation != 1;
-  if ((user_sets_latents && !latents_determine_samples) || (truncates && spec.latent == 0))
+  if ((user_sets_latents && !follows_from_latents(generator)) || (truncates && spec.latent == 0))
     fail(ErrorCode::kUsage, "expected a generator whose samples follow from a latent vector, but {} {}",
          arguments.source, spec.latent == 0 ? "takes none" : "is a mixture of several generators");
 
@@ -288,17 +309,28 @@ std::vector<int32_t> prepare_inputs(Generator& generator, const SamplingSpec& sp
     inputs.labels = choose_labels(arguments.labels, count, arguments.seed, spec);
   else
     check_learned(inputs.labels, spec);
+  if (arguments.interpolate) check_interpolation(inputs, spec, arguments);
+  return inputs;
+}
+
+/// Applies `inputs`, --interpolate and --truncation to `generator`, and returns the label of each sample.
+/// Plain random latent vectors are normally drawn during generation. With `keeps_latents`, they are drawn here and
+/// stored in the generator, for a caller that runs the network itself.
+std::vector<int32_t> apply_inputs(Generator& generator, const SamplingSpec& spec, LabeledLatents inputs,
+                                  const SampleArguments& arguments, bool keeps_latents, const Frontend& frontend) {
+  const bool has_latents_file = !arguments.latents.empty();
+  const bool user_sets_latents = has_latents_file || arguments.interpolate;
   // Without a truncation layer, truncation scales the latent vectors, which is done below if they are set here.
   const bool scales_given_latents = user_sets_latents && !generator.has_truncation_layer();
   if (!scales_given_latents) generator.set_truncation(static_cast<float>(arguments.truncation));
-  const bool stores_latents = user_sets_latents || (keeps_latents && latents_determine_samples);
+  const bool stores_latents = user_sets_latents || (keeps_latents && follows_from_latents(generator));
   if (!stores_latents) return std::move(inputs.labels);
 
   const Latents drawn = generator.draw_latents(inputs.labels, arguments.seed);
   if (!has_latents_file) inputs.latents.vectors = drawn.vectors;
   if (inputs.latents.attributes.empty()) inputs.latents.attributes = drawn.attributes;
   if (const int64_t steps = arguments.interpolate.value_or(0); steps > 0) {
-    inputs = interpolation_paths(generator, inputs, count, arguments, frontend);
+    inputs = interpolation_paths(generator, inputs, arguments, frontend);
     if (const ConditionSource source = spec.condition_source)  // All steps of a path share one condition.
       generator.set_conditions([source, steps](int64_t index, float* condition) { source(index / steps, condition); });
   }
@@ -463,7 +495,8 @@ void translate_into(const std::string& out, SampleArguments arguments, const Fro
   if (!arguments.count) arguments.count = std::ssize(images);
   if (spec.classes > 1 && !asks_for_classes(arguments))
     frontend.print("agon: the images get different classes; --labels sets one for all\n");
-  const std::vector<int32_t> labels = prepare_inputs(generator, spec, arguments, /*keeps_latents=*/true, frontend);
+  const std::vector<int32_t> labels = apply_inputs(generator, spec, read_inputs(generator, spec, arguments), arguments,
+                                                   /*keeps_latents=*/true, frontend);
   const Model model = standalone_model(device, spec.network, generator.weights());
   write_translations(out, model, spec, images, *arguments.count, generator.latents().vectors, labels, frontend);
 }
@@ -580,7 +613,8 @@ Samples sample(const SampleArguments& arguments, const Frontend& frontend) {
   Generator generator = open_for_sampling(open_device(arguments.device), arguments, frontend);
   const SamplingSpec& spec = generator.spec();
   Samples result{.shape = {spec.sample.channels, spec.sample.height, spec.sample.width},
-                 .labels = prepare_inputs(generator, spec, arguments, /*keeps_latents=*/false, frontend),
+                 .labels = apply_inputs(generator, spec, read_inputs(generator, spec, arguments), arguments,
+                                        /*keeps_latents=*/false, frontend),
                  .class_names = names_of_classes(spec)};
   SampleBlock block = generate_block(generator, result.labels, {arguments.seed, arguments.eight_bit});
   Dataset& samples = block.samples;
@@ -649,14 +683,16 @@ void sample_into(const std::string& out, const SampleArguments& arguments, const
   SamplingSpec spec = as_written(generator.spec(), arguments);
   if (is_grid_path(out) && !spec.has_foreground_classes())  // A grid shows every learned class.
     for (double& frequency : spec.class_frequencies) frequency = frequency > 0 ? 1 : 0;
-  const std::vector<int32_t> labels = prepare_inputs(generator, spec, arguments, /*keeps_latents=*/false, frontend);
-  const int64_t count = std::ssize(labels);
-  explain_class_index(arguments.labels.front(), labels.front(), spec, frontend);
+  LabeledLatents inputs = read_inputs(generator, spec, arguments);
+  const int64_t count = sample_count(inputs, arguments);
+  explain_class_index(arguments.labels.front(), inputs.labels.front(), spec, frontend);
 
   SampleOutput output{out, arguments.layout};
   arrange_samples(output, arguments, spec, count);
   check_output(output, spec, count, frontend);
 
+  const std::vector<int32_t> labels =
+      apply_inputs(generator, spec, std::move(inputs), arguments, /*keeps_latents=*/false, frontend);
   const SampleRequest request{arguments.seed, /*eight_bit=*/!keeps_source_values(out),
                               "samples of " + arguments.source};
   const int64_t size = block_size(generator, request, min_block_size(out, count));

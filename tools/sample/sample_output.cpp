@@ -74,8 +74,9 @@ void check_output_path(const std::string& path) {
   if (std::ranges::none_of(std::array{".png", ".webp", ".safetensors", ".npz", ".npy", "/"}, is_suffix) &&
       !stack_format(path))
     fail(ErrorCode::kUsage,
-         "--out is {}, expected a name that ends in .png, .safetensors, .npz, .npy, .tif, .nii.gz, .webp or, for a "
-         "folder of images, /",
+         "--out is {}, expected a name that ends in .png, .safetensors, .npz, .npy, .tif, .tiff, .nii, .nii.gz or "
+         ".webp, "
+         "in lower case, or in / for a folder of images",
          path);
 }
 
@@ -88,7 +89,8 @@ void check_output(const SampleOutput& output, const SamplingSpec& spec, int64_t 
   if (!output.layout.empty()) fail(ErrorCode::kUsage, "--layout {} writes a folder; end --out in /", output.layout);
   if (ends_in(".safetensors")) check_no_test_split(path, "a set of samples");
   if (ends_in(".webp") && output.frames == 0)
-    fail(ErrorCode::kUsage, "--out is {}, which is an animation; add --interpolate N, or write a .png file", path);
+    fail(ErrorCode::kUsage, "--out is {}, which is an animation; add --interpolate N, or write a grid as a .png file",
+         path);
   const bool is_points = spec.is_float && spec.sample.flat();
   if (is_points && (ends_in(".webp") || stack_format(path)))
     fail(ErrorCode::kUsage, "--out is {}, but the samples are not images; expected .npy, .npz or .safetensors", path);

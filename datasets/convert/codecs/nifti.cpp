@@ -16,6 +16,8 @@ namespace {
 constexpr int64_t kMaxDeflateRatio = 1032;
 constexpr double kMaxVoxelOffset = 1 << 28;     // bytes of header extensions
 constexpr int64_t kMaxVolumeBytes = 1LL << 32;  // held in memory when slicing along axis 0 or 1
+constexpr int64_t kMaxWrittenSide = 32767;      // a limit of the format
+constexpr int64_t kMaxWrittenBytes = 1LL << 31;
 
 /// Reads a plain or gzipped file from start to end.
 class SequentialFile {
@@ -243,8 +245,9 @@ void write_plain(const Raster& raster, const RasterParts& parts, const Output& o
   shape[row_axis] = raster.height;
   shape[column_axis] = raster.width;
   shape[raster.slice_axis] = slices;
-  if (std::ranges::max(shape) > INT16_MAX || raster.bytes() > INT32_MAX)
-    fail(ErrorCode::kUsage, "expected at most {} slices and 2 GiB for a NIfTI file; write a folder instead", INT16_MAX);
+  if (std::ranges::max(shape) > kMaxWrittenSide || raster.bytes() >= kMaxWrittenBytes)
+    fail(ErrorCode::kUsage, "expected at most {} slices and 2 GiB for a NIfTI file; write a folder instead",
+         kMaxWrittenSide);
 
   nifti_1_header header{.sizeof_hdr = sizeof header, .vox_offset = sizeof header + 4, .scl_slope = 1};
   std::ranges::fill(header.dim, 1);

@@ -121,6 +121,8 @@ void add_sample(CLI::App& program) {
       "clean-fid "
       "or "
       "torch-fidelity.\n"
+      "An .npz file has `arr_0` [n, H, W, C] and the labels `arr_1`; with masks, attributes or soft labels, it has "
+      "`images` [n, C, H, W] and `labels`.\n"
       "If the generator was trained on a float array, .npy and .npz files hold float32 in its units and shape.\n"
       "If its images had more than 8 bits and one window, arrays, stacks and folders hold values in their units.\n"
       "Masks, attributes and soft labels are arrays beside `images`, or masks/, attributes.csv and dataset.json in a "

@@ -143,7 +143,9 @@ void write_sample_stack(const std::string& path, SampleStream& stream, const Sam
   const int64_t channels = shown_channels(spec);
   Raster layout = raster_layout(stream.block.samples, spec, stream.count, channels);
   layout.compressed = path.ends_with(".gz");
-  if (!layout.compressed) check_disk_room(path, disk_need(stream, static_cast<double>(layout.bytes())));
+  constexpr int64_t kTiffDirectoryBytes = 180;  // of each page
+  const int64_t overhead = stack_format(path) == &kTiffFiles ? kTiffDirectoryBytes * layout.frames : 0;
+  if (!layout.compressed) check_disk_room(path, disk_need(stream, static_cast<double>(layout.bytes() + overhead)));
   const RasterParts parts = [&](const auto& take) {
     stream.for_each_block([&](const SampleBlock& block) {
       take(raster_of(block.samples, spec, 0, block.samples.count(), 0, channels).samples);

@@ -58,17 +58,24 @@ void SampleColumns::read(const std::function<void(const SampleBlock&)>& take) {
   });
 }
 
+double SampleColumns::bytes_per_sample(const Column& column) const {
+  double total = 0;
+  column.rows(stream_.block, [&](const void*, size_t bytes) { total += static_cast<double>(bytes); });
+  return total / static_cast<double>(stream_.block.samples.count());
+}
+
+double SampleColumns::bytes() const {
+  double per_sample = 0;
+  for (const Column& column : columns_) per_sample += bytes_per_sample(column);
+  return per_sample * static_cast<double>(stream_.count);
+}
+
 void SampleColumns::check_room() const {
-  const auto count = static_cast<double>(stream_.count);
-  const auto block_count = static_cast<double>(stream_.block.samples.count());
-  double in_output = 0;
+  const double in_output = bytes();
+  const auto waiting_samples = static_cast<double>(stream_.count - stream_.block.samples.count());
   double in_temporary_files = 0;
   for (const Column& column : columns_)
-    column.rows(stream_.block, [&](const void*, size_t bytes) {
-      const double per_sample = static_cast<double>(bytes) / block_count;
-      in_output += per_sample * count;
-      if (!column.is_direct) in_temporary_files += per_sample * (count - block_count);
-    });
+    if (!column.is_direct) in_temporary_files += bytes_per_sample(column) * waiting_samples;
   check_disk_room(path_, disk_need(stream_, in_output));
   DiskNeed peak = disk_need(stream_, in_output + in_temporary_files, /*files=*/2);
   peak.contents += " and their temporary files";

@@ -29,6 +29,8 @@ class SampleColumns {
   ByteProducer add(Rows rows);
   /// Reads the stream, and passes each block to `take`.
   void read(const std::function<void(const SampleBlock&)>& take);
+  /// Estimates the size of all columns that have been added, from the first block. Call it before the stream is read.
+  double bytes() const;
 
  private:
   /// Holds the rows of all blocks but the last: the first ones in `file`, and the rest in `buffer`.
@@ -43,6 +45,7 @@ class SampleColumns {
     void replay(const ByteSink& sink) const;
   };
 
+  double bytes_per_sample(const Column& column) const;
   void check_room() const;
 
   SampleStream& stream_;

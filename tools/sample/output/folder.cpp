@@ -197,16 +197,25 @@ void write_folder(const SampleOutput& output, SampleStream& stream, const Sampli
   const SampleFiles files(output.layout, like, spec);
   files.check_room(output.path, stream);
   const OutputCheck check = check_sample_folder(output.path, frontend);
-  AtomicFileGroup draft(output.path);
+  std::optional<AtomicFileGroup> group;  // Its lock must outlive the temporary files of `columns`.
 
   SampleColumns columns(stream, output.path + "table");
+  // Checks the file `name`, which holds the columns that were added since the last call.
+  auto check_table = [&, earlier = 0.0](const std::string& name) mutable {
+    const double total = columns.bytes();
+    check_disk_room(output.path + name, disk_need(stream, total - std::exchange(earlier, total)));
+  };
   const int64_t soft_classes = std::ssize(like.annotations().soft_labels) / like.count();
   std::optional<NumpyArray> soft_labels;
   if (soft_classes > kMaxListedSoftLabels) soft_labels = soft_label_array(columns, like, stream.count);
+  check_table(kSoftLabelsFile);
   std::map<std::string, ByteProducer> tables;
   tables["dataset.json"] = folder_description(columns, files, output, stream, spec, soft_classes > 0 && !soft_labels);
+  check_table("dataset.json");
   if (!like.annotations().attributes.empty()) tables["attributes.csv"] = attribute_table(columns, files, like);
+  check_table("attributes.csv");
 
+  AtomicFileGroup& draft = group.emplace(output.path);
   columns.read([&](const SampleBlock& block) { files.write(block, draft); });
   if (soft_labels) write_npy(draft.path(kSoftLabelsFile), *soft_labels);
   for (const auto& [name, produce] : tables) {

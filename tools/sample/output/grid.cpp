@@ -43,8 +43,10 @@ std::string encode_frames(const char* codec, const std::vector<Image>& images) {
 
 void check_grid(const SampleOutput& output, const SamplingSpec& spec, int64_t count) {
   if (count > kMaxGridImages)
-    fail(ErrorCode::kUsage, "--count is {}, but a PNG grid holds at most {} images; write a .safetensors file instead",
-         count, format_count(kMaxGridImages));
+    fail(ErrorCode::kUsage,
+         "{} would hold {} images, but a grid or an animation holds at most {} images; ask for fewer, or write a "
+         "folder or an .npz file",
+         output.path, format_count(count), format_count(kMaxGridImages));
   const auto [channels, height, width] = tile_shape(spec);
   const int64_t frames = std::max<int64_t>(1, output.frames);
   const GridLayout grid = grid_layout(count / frames, height, width, channels, output.grid);
