@@ -142,7 +142,7 @@ class Jobs:
                  for mode in ("fused", "grouped", "fused-compiled")}
         if preset.endswith("mlp"):  # JAX is far slower than PyTorch for the CNN.
             peers["JAX"] = peer("train_mlp_in_jax", workers, batch, max(2, iterations // 3))
-        return Job(f"an iteration of {workers} x {batch} images",
+        return Job(f"an iteration of {workers} workers with {batch} images each",
                    reported(AGON, "train", *arguments, "run.checkpoint_every=0", "--iterations", iterations, "--out", self.out / "run", "--json",
                             seconds=lambda result: 1 / result["iterations_per_second"]), peers)
 
@@ -165,20 +165,20 @@ class Jobs:
         return self.sampling("samples/", factor, "ONNX Runtime, Pillow")
 
     def inference_cpp(self, factor: int) -> Job:
-        return Job(f"a call for {factor} x {self.shapes.side} pixels",
+        return Job(f"a batch of {factor}, at {self.shapes.side} pixels",
                    reported(AGON.with_name("time-inference"), self.generator / "generator.safetensors", factor),
                    {"ONNX Runtime": peer("infer", self.generator / "generator.onnx", factor, "floats")})
 
     def inference_python(self, factor: int) -> Job:
         count = self.shapes.batch * factor
-        return Job(f"a call for {count} x {self.shapes.side} pixels",
+        return Job(f"a batch of {count}, at {self.shapes.side} pixels",
                    reported(ROOT / "build/references/bin/python", *PEERS, "infer_in_agon", self.generator, count),
                    {"ONNX Runtime, NumPy": peer("infer", self.generator / "generator.onnx", count, "bytes")})
 
     def eval(self, factor: int) -> Job:
         count, side = 50 * factor, self.shapes.feature_side
         fake, real = (self.images(count, self.shapes.side, seed=seed) for seed in (1, 2))
-        return Job(f"2 x {count:,} images in DINOv2 at {side} pixels",
+        return Job(f"two sets of {count:,} images in DINOv2 at {side} pixels",
                    whole("env", f"AGON_CACHE={self.out}", AGON, "eval", fake, "--data", real, "--all", "--hold-out", "no", "--device", "cpu",
                          "--extractor", "facebook/dinov2-small", "--extractor-size", side),
                    {"PyTorch": peer("evaluate", fake, real, side, "torch"),
@@ -187,7 +187,7 @@ class Jobs:
     def audit(self, factor: int) -> Job:
         count = self.shapes.samples * factor
         fake, real = (self.images(count, self.shapes.side, classes=10, seed=seed) for seed in (1, 2))
-        return Job(f"2 x {count:,} images, 50 steps", whole(AGON, "audit", fake, "--data", real, "--steps", 50, "--extractor", "none",
+        return Job(f"two sets of {count:,} images, 50 steps", whole(AGON, "audit", fake, "--data", real, "--steps", 50, "--extractor", "none",
                                                             "--device", "cpu", "--out", self.out / "audit.html"), {})
 
     def conversion(self, count: int, suffix: str) -> Job:
