@@ -4,6 +4,7 @@ import csv
 import json
 import os
 import re
+import shlex
 import shutil
 import sys
 import unittest
@@ -18,7 +19,7 @@ from own_state_test import Relay  # noqa: E402
 from site_policy_test import BUILD, SitesTest  # noqa: E402
 from packed_file import read_packed  # noqa: E402
 
-PLUGIN = f"--plugin {BUILD}/lib/libfedadam_plugin.so"
+PLUGIN = shlex.join(["--plugin", f"{BUILD}/lib/libfedadam_plugin.so"])
 SMALL = "--data images.npz --workers 2 --set eval.extractor=random eval.samples=50 algorithm.steps=2 run.threads=1"
 SWEEP = """
 base = ["fedadam", "md-gan-strokes-mlp"]
