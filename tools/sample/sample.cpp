@@ -248,8 +248,8 @@ void check_input_ranges(const SampleArguments& arguments) {
     fail(ErrorCode::kUsage, "--truncation is {}, expected 0 to 4, such as 0.7", arguments.truncation);
 }
 
-/// Returns the interpolated inputs for --interpolate. With --latents, a path leads from each row of
-/// `inputs` to the next row. Otherwise, a path leads from each row to a new random vector with the same label.
+/// Returns the interpolated inputs for --interpolate. With --latents, a path leads from each row of `inputs` to the
+/// next row. Otherwise, a path leads from each row to a new random vector with the same label.
 LabeledLatents interpolation_paths(Generator& generator, const LabeledLatents& inputs, const SampleArguments& arguments,
                                    const Frontend& frontend) {
   const int64_t steps = *arguments.interpolate;
@@ -277,7 +277,7 @@ int64_t sample_count(const LabeledLatents& inputs, const SampleArguments& argume
   return (arguments.latents.empty() ? rows : rows - 1) * *arguments.interpolate;
 }
 
-/// Throws Error(kUsage) if --interpolate makes no samples of `inputs`, too many, or more than the memory can describe.
+/// Throws Error(kUsage) if --interpolate makes no samples of `inputs`, too many, or latent vectors that exceed memory.
 void check_interpolation(const LabeledLatents& inputs, const SamplingSpec& spec, const SampleArguments& arguments) {
   const int64_t count = sample_count(inputs, arguments);
   if (count == 0)
