@@ -28,7 +28,7 @@ std::vector<float> first_two(const std::vector<float>& points, int64_t dimension
 }  // namespace
 
 RunOutputs::RunOutputs(TrainContext& context, Program& program, const DataSource& data, const Observers& observers)
-    : context_(context), program_(program), data_(data), observers_(observers), pretrained_(context) {
+    : context_(context), program_(program), observers_(observers), pretrained_(context) {
   if (context.networks().generator()) generator_.emplace(context, program, data, observers);
 }
 

@@ -72,7 +72,6 @@ class RunOutputs {
 
   TrainContext& context_;
   Program& program_;
-  const DataSource& data_;
   const Observers& observers_;
   PretrainedWeights pretrained_;
   std::optional<OfGenerator> generator_;
