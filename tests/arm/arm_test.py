@@ -13,7 +13,8 @@ import sys
 import tempfile
 
 ARM, NATIVE = (pathlib.Path(folder).resolve() for folder in sys.argv[1:3])
-QEMU = ["qemu-aarch64", "-cpu", "neoverse-n1", "-E", f"LD_PRELOAD={ARM}/lib/libforbid_dnnl.so"]
+# LD_PRELOAD does not allow spaces.
+QEMU = ["qemu-aarch64", "-cpu", "neoverse-n1", "-E", f"LD_LIBRARY_PATH={ARM}/lib", "-E", "LD_PRELOAD=libforbid_dnnl.so"]
 AGON_ARM, AGON_NATIVE = [*QEMU, ARM / "bin/agon"], [NATIVE / "bin/agon"]
 
 # Emulation is slow, so the large shapes are checked only for their values in fp32.
@@ -78,6 +79,8 @@ def test_training(folder):
 
 
 def main():
+    loaded = output_of(*QEMU, "-E", "LD_TRACE_LOADED_OBJECTS=1", ARM / "bin/agon")
+    assert "lib/libforbid_dnnl.so" in loaded, "expected the library that forbids oneDNN to be loaded"
     with tempfile.TemporaryDirectory() as folder:
         test_training(pathlib.Path(folder))
     for cases in KERNEL_TESTS:
