@@ -207,7 +207,7 @@ TEST(TrainingLoop, MixingRoundsOnlySendersAndReceiversOnAnyPlacement) {
   const auto mixed_by = [&](int process_count) {
     std::vector<float> weights;
     run_as_processes(process_count, [&](std::shared_ptr<Communicator> processes) {
-      World world(open_device("cpu", 1), 5, 1, {processes});
+      World world(open_device("cpu", 1), 5, 1, {std::move(processes)});
       const Model model = world.worker_model(gain());
       model.set_weights(world.broadcast(world.full(1, {}, kExact)));
       world.mix(model, matrix, {.route = Route::kServer, .precision = Precision::kBf16});
