@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <chrono>
+#include <cstdio>
 #include <cstdlib>
 #include <cstring>
 #include <fstream>
@@ -38,15 +39,11 @@ class Profile {
   }
   ~Profile() {
     if (events_.empty()) return;
-    // Only rank 0 prints a table. The other ranks put their number into the name of their trace.
-    if (rank_ == 0)
-      print_table();
-    else
-      path_ = fmt::format("{}.rank{}.json", path_.substr(0, path_.rfind(".json")), rank_);
-    std::ofstream file(path_);
-    file << trace().dump(-1, ' ', false, nlohmann::json::error_handler_t::replace) << std::flush;
-    print(file ? fmt::format("Wrote {} operations to {}, which Perfetto opens.", events_.size(), path_)
-               : fmt::format("Cannot write {}: {}", path_, std::strerror(errno)));
+    try {
+      report();
+    } catch (const std::exception& error) {  // It must not replace the exit code of the process.
+      std::fprintf(stderr, "Cannot write %s: %s\n", path_.c_str(), error.what());
+    }
   }
 
   /// Sets the rank under which the profile is reported. Has no effect once an operation has been recorded.
@@ -72,6 +69,19 @@ class Profile {
   }
 
  private:
+  /// Prints the table, and writes the trace.
+  void report() {
+    // Only rank 0 prints a table. The other ranks put their number into the name of their trace.
+    if (rank_ == 0)
+      print_table();
+    else
+      path_ = fmt::format("{}.rank{}.json", path_.substr(0, path_.rfind(".json")), rank_);
+    std::ofstream file(path_);
+    file << trace().dump(-1, ' ', false, nlohmann::json::error_handler_t::replace) << std::flush;
+    print(file ? fmt::format("Wrote {} operations to {}, which Perfetto opens.", events_.size(), path_)
+               : fmt::format("Cannot write {}: {}", path_, std::strerror(errno)));
+  }
+
   struct Total {
     double seconds = 0, flops = 0;
   };
