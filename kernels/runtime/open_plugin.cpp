@@ -27,6 +27,7 @@ fs::path library_folder() {
 /// user packages and wrappers.
 std::vector<fs::path> python_packages() {
   std::vector<fs::path> found;
+  // NOLINTNEXTLINE(bugprone-command-processor): the command is a constant
   std::FILE* pipe = popen(  // excludes the current folder from sys.path, since it is untrusted
       "python3 -c 'import sys; sys.path = [p for p in sys.path if p]; import nvidia; print(*nvidia.__path__, "
       "sep=\"\\n\")' 2>/dev/null",
