@@ -16,13 +16,14 @@ import unittest
 from pathlib import Path
 
 sys.dont_write_bytecode = True
-sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tools/dev/lib"))
+sys.path[:0] = [str(Path(__file__).resolve().parents[2] / folder) for folder in ("tools/dev/lib", "tests/support")]
 import interpreter  # noqa: E402
 
 interpreter.require_or_skip("nibabel", "numpy", "tifffile", "PIL")
 import nibabel  # noqa: E402
 import numpy as np  # noqa: E402
 import tifffile  # noqa: E402
+from packed_file import packed, read_packed  # noqa: E402
 from PIL import Image  # noqa: E402
 
 BUILD = Path(sys.argv.pop(1)).absolute()
@@ -42,17 +43,9 @@ def write_generator(weight: np.ndarray, shape: tuple[int, int, int], *more_layer
     """Writes the model folder `run`, whose generator multiplies with `weight` [C * H * W, latent]."""
     layers = [{"layer": "linear", "out_features": len(weight), "bias": False},
               {"layer": "reshape", **dict(zip(("channels", "height", "width"), shape))}, *more_layers]
-    header = json.dumps({"__metadata__": {"kind": "agon generator", "latent": str(weight.shape[1]), "classes": "0", "layers": json.dumps(layers)},
-                         "0.weight": {"dtype": "F32", "shape": weight.shape, "data_offsets": [0, 4 * weight.size]}}).encode()
     os.makedirs("run", exist_ok=True)
-    Path("run/model.safetensors").write_bytes(len(header).to_bytes(8, "little") + header + weight.astype("<f4").tobytes())
-
-
-def read_packed(path: str) -> dict[str, np.ndarray]:
-    file = Path(path).read_bytes()
-    start = 8 + int.from_bytes(file[:8], "little")
-    return {name: np.frombuffer(file[start:][slice(*one["data_offsets"])], {"U8": "u1", "I32": "i4", "F32": "f4"}[one["dtype"]]).reshape(one["shape"])
-            for name, one in json.loads(file[8:start]).items() if name != "__metadata__"}
+    Path("run/model.safetensors").write_bytes(packed({"kind": "agon generator", "latent": str(weight.shape[1]), "classes": "0",
+                                                      "layers": json.dumps(layers), "0.weight": weight.astype("<f4")}))
 
 
 def read_images(folder: str) -> np.ndarray:
@@ -136,7 +129,8 @@ class Values(Case):
         self.agon(f"{TRAIN} teacher.steps=2 --data data.npz")
         arrays = self.sample("x.safetensors", "x/")
         for name, values in read_packed("x.safetensors").items():
-            np.testing.assert_array_equal(values, arrays[name], name)
+            if isinstance(values, np.ndarray):  # not metadata
+                np.testing.assert_array_equal(values, arrays[name], name)
         np.testing.assert_array_equal(read_images("x/images"), arrays["images"][:, 0])
         np.testing.assert_array_equal(read_images("x/masks"), arrays["masks"])
         rows = list(csv.reader(Path("x/attributes.csv").read_text().splitlines()))[1:]
